@@ -14,7 +14,8 @@ enum class Life : std::uint8_t {
     repaired,   ///< Its starter lives, and survivors have formed a group after the last loss.
     unused,     ///< It will end with its last peer, and none has come yet.
     in_use,     ///< It ends with its last peer.
-    orphaned,   ///< Its starter has ended, and no survivors have formed a group. The job has ended or failed.
+    outlived,   ///< Its starter has ended, and no rank was lost. Other ranks of the job can continue.
+    orphaned,   ///< Its starter has ended, and no survivors have formed a group after the last loss. The job has failed.
     inherited,  ///< Its starter has ended, but survivors have formed a group after the last loss, so the job continues.
     displaced,  ///< It was orphaned, and the master of a new job has taken its port. Its peers keep their connections.
     over,       ///< It must end.
@@ -35,17 +36,18 @@ constexpr Life next_life(Life life, LifeEvent event) {
     switch (event) {
     case LifeEvent::has_peers: return life == unused ? in_use : life;
     case LifeEvent::has_no_peers:
-        return life == in_use || life == orphaned || life == inherited || life == displaced ? over : life;
+        return life == in_use || life == outlived || life == orphaned || life == inherited || life == displaced ? over : life;
     case LifeEvent::first_peer_overdue: return life == unused ? over : life;
     case LifeEvent::starter_ended:
-        if (life == standing || life == damaged) return orphaned;
+        if (life == standing) return outlived;
+        if (life == damaged) return orphaned;
         return life == repaired ? inherited : life;
     case LifeEvent::rank_lost:
         if (life == standing || life == repaired) return damaged;
-        return life == inherited ? orphaned : life;
+        return life == outlived || life == inherited ? orphaned : life;
     case LifeEvent::group_formed:
         if (life == damaged) return repaired;
-        return life == orphaned ? inherited : life;
+        return life == outlived || life == orphaned ? inherited : life;
     case LifeEvent::port_wanted: return life == orphaned ? displaced : life;
     }
     return life;
@@ -54,7 +56,7 @@ constexpr Life next_life(Life life, LifeEvent event) {
 /// Whether a group whose members have all fallen silent is taken for a suspended job, and keeps its members. A vanished machine
 /// looks the same. But no peer leaves while a job is suspended, so `has_peer_left_since` tells the two apart.
 constexpr bool waits_for_silent_group(Life life, bool has_peer_left_since) {
-    if (life == Life::orphaned || life == Life::displaced) return false;
+    if (life == Life::outlived || life == Life::orphaned || life == Life::displaced) return false;
     return life != Life::inherited || !has_peer_left_since;
 }
 

@@ -94,6 +94,8 @@ void Master::note_lost_rank(const Peer &peer) {
 }
 
 /// No member waits for another one in a job that is suspended as a whole. A new job that needs the group's number does.
+///
+/// If a rank was removed as silent while a group was silent too, the job ran meanwhile. So the group's whole silence counts.
 void Master::excuse_suspended_groups() {
     const Time recently = now_ + -kHeartbeatsOfPause * options_.heartbeat_interval;
     std::map<GroupId, std::vector<PeerId>> paused;
@@ -102,10 +104,13 @@ void Master::excuse_suspended_groups() {
     }
     for (const auto &[group, members] : paused) {
         if (!is_complete(members) || forming_.contains(group)) continue;
-        const auto was_heard_later = [&](PeerId id) { return peers_.at(id).clock_arrived >= last_departure_; };
-        if (!waits_for_silent_group(life_, std::ranges::none_of(members, was_heard_later))) continue;
+        Time heard;
         for (const PeerId id : members)
-            peers_.at(id).last_heard = recently;
+            heard = std::max({heard, peers_.at(id).clock_arrived, peers_.at(id).joined});
+        const bool has_vanished = heard < last_silent_rank_;
+        if (!has_vanished && !waits_for_silent_group(life_, heard < last_departure_)) continue;
+        for (const PeerId id : members)
+            peers_.at(id).last_heard = has_vanished ? std::min(heard, peers_.at(id).last_heard) : recently;
     }
 }
 

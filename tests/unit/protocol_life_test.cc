@@ -12,11 +12,12 @@ TEST(Life, EveryEventHasTheStateOfTheTable) {
     constexpr LifeEvent kEvents[] = {has_peers, has_no_peers, first_peer_overdue, starter_ended,
                                      rank_lost, group_formed, port_wanted};
     const std::pair<Life, std::array<Life, std::size(kEvents)>> table[] = {
-        {standing, {standing, standing, standing, orphaned, damaged, standing, standing}},
+        {standing, {standing, standing, standing, outlived, damaged, standing, standing}},
         {damaged, {damaged, damaged, damaged, orphaned, damaged, repaired, damaged}},
         {repaired, {repaired, repaired, repaired, inherited, damaged, repaired, repaired}},
         {unused, {in_use, unused, over, unused, unused, unused, unused}},
         {in_use, {in_use, over, in_use, in_use, in_use, in_use, in_use}},
+        {outlived, {outlived, over, outlived, outlived, orphaned, inherited, outlived}},
         {orphaned, {orphaned, over, orphaned, orphaned, orphaned, inherited, displaced}},
         {inherited, {inherited, over, inherited, inherited, orphaned, inherited, inherited}},
         {displaced, {displaced, over, displaced, displaced, displaced, displaced, displaced}},
@@ -68,9 +69,31 @@ TEST_F(JobMaster, EndsAfterItsStarterWhateverGroupAVanishedMachineHad) {
     silent = form(1);
     pass(60s, silent);
     step(LifeEvent::starter_ended);
-    EXPECT_EQ(master_.life(), Life::orphaned);
+    EXPECT_EQ(master_.life(), Life::outlived);
     pass(16s, silent);
     EXPECT_EQ(master_.life(), Life::over);
+}
+
+TEST_F(JobMaster, KeepsItsPortUntilARankIsLost) {
+    const std::set<ConnId> first = form(1);
+    const std::set<ConnId> second = form(2);
+    leave(first);
+    step(LifeEvent::starter_ended);
+    step(LifeEvent::port_wanted);
+    EXPECT_EQ(master_.life(), Life::outlived);
+    kill({*second.begin()});
+    step(LifeEvent::port_wanted);
+    EXPECT_EQ(master_.life(), Life::displaced);
+}
+
+TEST_F(JobMaster, RemovesTheGroupOfAVanishedSiteWithItsOtherRanks) {
+    const std::set<ConnId> across_sites = form(1);
+    silent = form(2);
+    silent.insert(*across_sites.begin());
+    pass(14s, silent);
+    EXPECT_EQ(member_count(), 4U);
+    pass(3s, silent);
+    EXPECT_EQ(member_count(), 1U);
 }
 
 TEST_F(JobMaster, WaitsForSuspendedSurvivorsButNotForAVanishedMachine) {

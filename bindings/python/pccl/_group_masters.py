@@ -27,7 +27,9 @@ def host_master() -> str:
     environment = {**os.environ, "PCCL_LOG_LEVEL": word_variable("PCCL_LOG_LEVEL") or "error"}
     # The process has its own session, because Ctrl-C is for the ranks alone.
     process = subprocess.Popen([_PROGRAM], bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment, start_new_session=True)
-    assert process.stdout
+    assert process.stdin and process.stdout
+    # The master takes the end of its input for the end of this process, so a fork must not keep that pipe open.
+    os.register_at_fork(after_in_child=process.stdin.close)
     # The answer begins with a zero byte, which sets it apart from any output of a preloaded library.
     port, _, master = next((line.rpartition(b"\0")[2] for line in process.stdout if b"\0" in line), b"").decode().strip().partition(" ")
     if not port:
