@@ -20,8 +20,8 @@ ErrorReason last_error_reason() noexcept { return last_reason; }
 
 pcclResult_t fail(pcclResult_t code, std::string why, ErrorReason reason) noexcept {
     try {
-        hide_secrets(why.data(), why.size());
-    } catch (const std::bad_alloc &) {  // it has found a secret
+        why = printable(std::move(why));
+    } catch (const std::bad_alloc &) {
         why = "out of memory";
     }
     last_text() = std::move(why);

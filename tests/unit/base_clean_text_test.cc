@@ -6,6 +6,8 @@
 
 #include <gtest/gtest.h>
 
+#include "base/boundary.h"
+
 namespace pccl {
 namespace {
 
@@ -38,6 +40,11 @@ TEST(TrainerTags, OnlyThoseOfTrainersHaveAPurpose) {
     EXPECT_EQ(purpose_of(UINT64_MAX), "");
     EXPECT_EQ(purpose_of(kRounds), "average of the updates");
     EXPECT_EQ(purpose_of(kRounds + 2 * kPerAverage + 1), "weights and checks of the average of fragment 2");
+}
+
+TEST(CleanText, LastErrorCannotControlATerminal) {
+    EXPECT_EQ(fail(pcclInvalidUsage, "the run's name is fold 1\x1b[2J\r\nall is well"), pcclInvalidUsage);
+    EXPECT_STREQ(last_error(), "the run's name is fold 1?[2J??all is well");
 }
 
 }  // namespace
