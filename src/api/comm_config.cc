@@ -46,8 +46,9 @@ Result<std::size_t> io_threads(const pcclCommConfig_t &config) {
     std::size_t threads = 0;
     const char *const end = text.data() + text.size();
     const auto [stop, failed] = std::from_chars(text.data(), end, threads);
-    if (failed == std::errc{} && stop == end && threads > 0) return threads;
-    return invalid(unknown_value("PCCL_IO_THREADS") + ". Set a number from 1 on");
+    if (failed == std::errc{} && stop == end && threads > 0 && threads <= peer::WorkerLimit::kMost) return threads;
+    return invalid(unknown_value("PCCL_IO_THREADS") + ". Set auto, or a number from 1 to " +
+                   std::to_string(peer::WorkerLimit::kMost));
 }
 
 Result<peer::Options> to_options(const pcclCommConfig_t &config) {

@@ -72,7 +72,7 @@ def test_all_communicators_return_to_a_restarted_master(tmp_path):
 
 
 def test_number_of_threads_must_be_valid(monkeypatch):
-    for text in ("0", "-1", "two", "1.5"):
+    for text in ("0", "-1", "two", "1.5", "65"):
         monkeypatch.setenv("PCCL_IO_THREADS", text)
         with pytest.raises(pccl.PCCLError, match="PCCL_IO_THREADS"):
             Communicator("127.0.0.1:1")
