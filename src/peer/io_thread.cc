@@ -86,7 +86,11 @@ IoThread::~IoThread() {
 }
 
 void IoThread::post(std::function<void()> task) {
-    asio::post(io_, std::move(task));
+    asio::post(io_, [this, task = std::move(task)] {
+        task();
+        // The timer's handler waits behind all tasks that callers have posted, and heartbeats must not.
+        if (monotonic_now() - ticked_ > 2 * kTick) tick();
+    });
     turn_.task_posted();
 }
 
@@ -181,6 +185,7 @@ void IoThread::tick() {
     workers_.deliver();
     for (User *const user : users_)
         user->tick();
+    ticked_ = monotonic_now();
 }
 
 /// An exception was thrown, most likely because memory ran out. It is unknown which user's work it interrupted, so all

@@ -115,6 +115,7 @@ private:
     Workers &workers_ = Workers::of(io_);
     asio::executor_work_guard<asio::io_context::executor_type> work_{io_.get_executor()};
     asio::steady_timer ticker_{io_};
+    Time ticked_;  ///< when the last tick has ended
     LoopTurn turn_;
     bool rests_ = false;    ///< the I/O thread lets a caller run the event loop
     bool crowded_ = false;  ///< another thread ran during the last yield(), so spinning would keep it waiting

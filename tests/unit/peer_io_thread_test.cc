@@ -3,6 +3,7 @@
 
 #include <gtest/gtest.h>
 
+#include <array>
 #include <atomic>
 #include <new>
 #include <stdexcept>
@@ -38,6 +39,26 @@ template <class F> void until(F &&condition) {
         ASSERT_LT(monotonic_now(), end);
         std::this_thread::sleep_for(1ms);
     }
+}
+
+TEST(IoThread, TicksBetweenTasksThatWait) {
+    IoThread thread;
+    CountingUser user;
+    thread.add(user);
+    std::atomic<bool> are_all_posted{false};
+    std::array<int, 3> ticks_before{};
+    thread.post([&] { are_all_posted.wait(false); });
+    for (int &seen : ticks_before) {
+        thread.post([&] {
+            seen = user.ticks;
+            std::this_thread::sleep_for(60ms);
+        });
+    }
+    are_all_posted = true;
+    are_all_posted.notify_all();
+    thread.remove(user);
+    EXPECT_LT(ticks_before[0], ticks_before[1]);
+    EXPECT_LT(ticks_before[1], ticks_before[2]);
 }
 
 TEST(IoThread, IsSharedUpToTheLimitOfThreads) {

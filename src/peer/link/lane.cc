@@ -195,7 +195,8 @@ void Lane::read_some() {
         work_here(reads_bulk_, [&] { read = read_once(); });
         if (!continues_reading(read.result)) return;
         drained = read.drained;
-        budget -= std::min(budget, read.result.bytes);
+        // Small frames cost much more for each byte, and they all pass through the staging buffer.
+        budget -= std::min(budget, read.result.bytes + kStagedByteCost * (staged_end_ - staged_begin_));
     }
 }
 
