@@ -90,6 +90,9 @@ if(TARGET master_tests)
   target_compile_definitions(master_tests PRIVATE PCCL_RELEASED="${CMAKE_CURRENT_SOURCE_DIR}/released")
 endif()
 pccl_unit_tests(peer ${pure} kernel device codec net tls)
+if(TARGET peer_tests)
+  target_include_directories(peer_tests PRIVATE ${PROJECT_SOURCE_DIR}/tools)
+endif()
 pccl_unit_tests(api ${pure} kernel device codec net tls master peer)
 pccl_unit_tests(train ${pure} kernel device codec net tls master peer api)
 
@@ -107,7 +110,7 @@ if(TARGET protocol_tests AND TARGET peer_tests AND TARGET train_tests)
   pccl_compile_together(protocol_tests "unit/protocol_link_claim_test.cc unit/protocol_questions_test.cc")
   pccl_compile_together(tls_tests "unit/tls_private_file_test.cc unit/tls_session_test.cc")
   pccl_compile_together(peer_tests unit/peer_spoiled_buffer_test.cc
-      "unit/peer_engine_test.cc unit/peer_invalid_frames_test.cc unit/peer_message_transfer_test.cc unit/peer_small_calls_test.cc unit/peer_worked_frames_test.cc")
+      "unit/peer_engine_test.cc unit/peer_invalid_frames_test.cc unit/peer_message_order_test.cc unit/peer_message_transfer_test.cc unit/peer_small_calls_test.cc unit/peer_worked_frames_test.cc")
   pccl_compile_together(train_tests "unit/train_fault_test.cc unit/train_gossip_test.cc unit/train_vector_test.cc" unit/train_finite_test.cc)
 endif()
 

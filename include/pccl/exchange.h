@@ -82,8 +82,9 @@ PCCL_EXPORT pcclResult_t pcclPost(const pcclComm_t *communicator, const pcclPeer
  *
  * @param[in] timeout_ms  How long this call waits. 0: returns at once. PCCL_FOREVER: no limit.
  * @retval pcclSuccess                 The whole message is in the receiver's mailbox. The receiver gets it unless it is lost
- * first. If the receiver was lost before it confirmed, the message may be in its mailbox.
- * @retval pcclRankConnectionLost      The receiver left the run or was lost, and has not received the message.
+ * first. A message of pcclPost also succeeds if its receiver was lost before it confirmed, and may have got it.
+ * @retval pcclRankConnectionLost      The receiver left the run or was lost. It has not received a message of pcclPost, and has
+ *                                     not confirmed one of pcclSendAsync.
  * @retval pcclRankConnectionFailed    Not delivered within the message's time limit: the mailbox was full, or the receiver could
  * not be reached. The message will never be delivered. It may be posted again.
  * @retval pcclInvalidArgument         Not delivered: larger than the receiver's mailbox. See pcclSetMailbox.
@@ -121,11 +122,15 @@ typedef struct pcclRecvOp_t {
  * A receive that waits gets its message, whatever its size and whatever the mailbox holds. Without a receive, the message goes
  * into the mailbox if there is room (pcclSetMailbox). Otherwise this call waits for a receive or for room.
  *
- * Messages of one sender with one tag are received in the order in which they were sent, and up to 1024 of them travel together.
- * Messages with other tags do not wait for them, as long as at most 16383 tags have unfinished messages to that peer. They are
- * separate from those of pcclPost, even with equal tags.
+ * The receiver gets a prefix of the messages that one sender sends with one tag, in order. If a message fails, all later ones
+ * with that receiver and tag fail too, with pcclRankConnectionFailed, until a call has returned one of these failures. The sender
+ * can then send again, beginning with the first message that has failed.
  *
- * If the receiver is lost, all messages in flight that it may have received count as delivered. A reply is the only proof.
+ * Up to 1024 messages of a tag travel together. Messages with other tags do not wait for them, as long as at most 16383 tags have
+ * unfinished messages to that peer. They are separate from those of pcclPost, even with equal tags.
+ *
+ * pcclSuccess means that the receiver has confirmed the message. If the receiver is lost before that, the result is
+ * pcclRankConnectionLost, although it may have got the message.
  *
  * The parameters and the codes are those of pcclPost, then those of pcclAwaitPost except pcclTimeout. No message is too large.
  * pcclAbort does not end this call, since the library still reads `data`; a time limit does. */
@@ -138,8 +143,8 @@ PCCL_EXPORT pcclResult_t pcclSendAsync(const pcclComm_t *communicator, const pcc
 
 /** Receives the next message that a member sent to this peer with pcclSend and this tag. Blocks.
  *
- * With PCCL_FOREVER, a large message goes straight into a buffer in host memory, so a failure can leave a part of it there. With
- * a time limit, it passes through memory of the library, and a failure leaves the buffer unchanged.
+ * With `from` and PCCL_FOREVER, a large message goes straight into a buffer in host memory, so a failure can leave a part of it
+ * there. Otherwise it passes through memory of the library, and a failure leaves the buffer unchanged.
  *
  * @param[in]  from        The sender. NULL: any member.
  * @param[out] buffer      Room for `capacity` bytes, in host memory or on a device. NULL if `capacity` is 0.
@@ -154,9 +159,10 @@ PCCL_EXPORT pcclResult_t pcclSendAsync(const pcclComm_t *communicator, const pcc
 PCCL_EXPORT pcclResult_t pcclRecv(const pcclComm_t *communicator, const pcclPeerId_t *from, uint64_t tag, void *buffer,
                                   size_t capacity, uint32_t timeout_ms, pcclMessageInfo_t *info);
 
-/** Starts pcclRecv and returns. Several receives for one sender and tag get its messages in the order of these calls.
- * @param[out] buffer    Belongs to the library from the first pcclAwaitRecv until a final code. A large message that is sent in
- *                       that time goes straight into it, so a failure can leave a part of it there.
+/** Starts pcclRecv and returns. Several receives get the messages of one sender and tag in the order of these calls, including
+ * receives from any member.
+ * @param[out] buffer    Belongs to the library from the first pcclAwaitRecv until a final code. A large message that `from` sends
+ *                       in that time goes straight into it, so a failure can leave a part of it there.
  * @param[out] recv_out  Pass it to pcclAwaitRecv until that returns a final code. */
 PCCL_EXPORT pcclResult_t pcclRecvAsync(const pcclComm_t *communicator, const pcclPeerId_t *from, uint64_t tag, void *buffer,
                                        size_t capacity, pcclRecvOp_t *recv_out);

@@ -3,6 +3,7 @@
 #ifndef PCCL_EXTEND_H
 #define PCCL_EXTEND_H
 
+#include <pccl/exchange.h>
 #include <pccl/pccl.h>
 
 #ifdef __cplusplus
@@ -42,7 +43,18 @@ PCCL_EXPORT void pcclSetDeviceMemoryHook(void (*hook)(void *context), void *cont
  * code calls this about 20 times a second while it blocks. */
 PCCL_EXPORT void pcclPollWaitHook(void);
 
-/* The rest is for the backends of torch.distributed of the same release. Other programs must not use it. */
+/** Takes the place of pcclAwaitPost if the program may never see the outcome, for example because it has dropped its handle.
+ * After a failed pcclSendAsync, later messages with that receiver and tag continue to fail. */
+PCCL_EXPORT pcclResult_t pcclCollectPost(const pcclPostOp_t *post, uint32_t timeout_ms);
+
+/* The rest is for the backend of torch.distributed of the same release. Other programs must not use it. */
+
+/** Calls `ended` once, as soon as the message has a final outcome. Call this at most once for a handle.
+ * @param[in] ended  Runs on any thread, which can be the calling one. It must return soon, and must not call the library. */
+PCCL_EXPORT pcclResult_t pcclWatchPost(const pcclPostOp_t *post, void (*ended)(void *context), void *context);
+
+/** Does for a receive what pcclWatchPost does for a message. From now on, pcclAbort ends the receive. */
+PCCL_EXPORT pcclResult_t pcclWatchRecv(const pcclRecvOp_t *recv, void (*ended)(void *context), void *context);
 
 #define PCCL_HANDLE_BYTES 32
 

@@ -1,10 +1,10 @@
 // The C interface of point-to-point exchange. Checks arguments, converts peer ids and calls peer::Runtime.
 #include <pccl/exchange.h>
+#include <pccl/extend.h>
 
 #include <algorithm>
 #include <cstring>
 #include <optional>
-#include <thread>
 
 #include "api/arguments.h"
 #include "api/comm.h"
@@ -115,6 +115,40 @@ Status finish_receive(pcclComm_t &comm, const peer::ReceivePtr &receive, void *b
     return taken && message.data ? device::copy_now(buffer, message.data.get(), message.bytes) : taken;
 }
 
+/// Returns the receive that a handle names.
+Result<pcclComm_t::Receive> receive_of(const pcclRecvOp_t *recv) {
+    if (!recv || !recv->comm) return invalid("recv is NULL or was not set by pcclRecvAsync");
+    const std::lock_guard lock(recv->comm->mutex);
+    if (const auto entry = recv->comm->receives.find(recv->number); entry != recv->comm->receives.end()) return entry->second;
+    return Error{pcclInvalidUsage, "no receive with this handle is outstanding: it was never started, or an earlier "
+                                   "pcclAwaitRecv returned its outcome"};
+}
+
+/// Returns the message that a handle names.
+Result<peer::PostPtr> post_of(const pcclPostOp_t *post) {
+    if (!post || !post->comm) return invalid("post is NULL or was not set by pcclPost");
+    const std::lock_guard lock(post->comm->mutex);
+    if (const auto entry = post->comm->posts.find(post->number); entry != post->comm->posts.end()) return entry->second;
+    return Error{pcclInvalidUsage, "no message with this handle is outstanding: it was never posted, or an earlier "
+                                   "pcclAwaitPost returned its outcome"};
+}
+
+/// `tells_program`: the caller is the program, which can send with the tag of a failed message again.
+pcclResult_t await_post(const pcclPostOp_t *post, std::uint32_t timeout_ms, bool tells_program) {
+    return guarded_initialized([&] {
+        const auto found = post_of(post);
+        if (!found) return fail(found.error());
+        auto &comm = *post->comm;
+        const OpenWait wait = comm.runtime.open_wait("the delivery of a message");
+        const auto outcome = comm.runtime.office().await(**found, deadline(timeout_ms));
+        if (outcome.code() == pcclTimeout) return fail(outcome.error());
+        if (tells_program) comm.runtime.reopen_tag_of(*found);
+        const std::lock_guard lock(comm.mutex);
+        comm.posts.erase(post->number);
+        return outcome ? pcclSuccess : fail(outcome.error());
+    });
+}
+
 }  // namespace
 
 pcclResult_t take_message(const pcclComm_t *communicator, std::uint64_t tag, std::uint32_t timeout_ms,
@@ -185,8 +219,9 @@ pcclResult_t pcclRecv(const pcclComm_t *communicator, const pcclPeerId_t *from, 
         if (!receive) return fail(receive.error());
         // A time limit must leave the buffer as it was, and a message must make progress over many short calls.
         if (timeout_ms == PCCL_FOREVER) lend(comm, **receive, buffer);
-        const auto result = finish_receive(comm, *receive, buffer, timeout_ms, info);
-        if (!result && result.error().code == pcclTimeout) comm.runtime.office().withdraw(*receive);
+        Status result = finish_receive(comm, *receive, buffer, timeout_ms, info);
+        if (result.code() == pcclTimeout && !comm.runtime.office().withdraw(*receive))
+            result = finish_receive(comm, *receive, buffer, 0, info);
         return result ? pcclSuccess : fail(result.error());
     });
 }
@@ -206,18 +241,11 @@ pcclResult_t pcclRecvAsync(const pcclComm_t *communicator, const pcclPeerId_t *f
 
 pcclResult_t pcclAwaitRecv(const pcclRecvOp_t *recv, uint32_t timeout_ms, pcclMessageInfo_t *info) {
     return guarded_initialized([&] {
-        if (!recv || !recv->comm) return fail(invalid("recv is NULL or was not set by pcclRecvAsync"));
+        const auto found = receive_of(recv);
+        if (!found) return fail(found.error());
         auto &comm = *recv->comm;
-        pcclComm_t::Receive found{};
-        {
-            const std::lock_guard lock(comm.mutex);
-            if (const auto entry = comm.receives.find(recv->number); entry != comm.receives.end()) found = entry->second;
-        }
-        if (!found.receive)
-            return fail(pcclInvalidUsage, "no receive with this handle is outstanding: it was never started, or an earlier "
-                                          "pcclAwaitRecv returned its outcome");
-        lend(comm, *found.receive, found.buffer);
-        const auto result = finish_receive(comm, found.receive, found.buffer, timeout_ms, info);
+        lend(comm, *found->receive, found->buffer);
+        const auto result = finish_receive(comm, found->receive, found->buffer, timeout_ms, info);
         if (!result && result.error().code == pcclTimeout) return fail(result.error());
         const std::lock_guard lock(comm.mutex);
         comm.receives.erase(recv->number);
@@ -225,43 +253,25 @@ pcclResult_t pcclAwaitRecv(const pcclRecvOp_t *recv, uint32_t timeout_ms, pcclMe
     });
 }
 
-namespace {
+pcclResult_t pcclAwaitPost(const pcclPostOp_t *post, uint32_t timeout_ms) { return await_post(post, timeout_ms, true); }
 
-/// Whether a peer that is gone was a rank of a process group, and has not left in order. The view that says so follows the end of
-/// the link within a moment.
-bool is_lost_rank(const pcclComm_t &comm, PeerId gone) {
-    const std::size_t ranks = comm.runtime.member_names().size();
-    if (ranks == 0) return false;
-    const Time limit = monotonic_now() + std::chrono::seconds(2);
-    for (;; std::this_thread::sleep_for(std::chrono::milliseconds(1))) {
-        const peer::GroupSnapshot group = comm.runtime.group();
-        if (std::ranges::find(group.members, gone) == group.members.end()) return group.members.size() + group.left < ranks;
-        if (monotonic_now() >= limit) return true;
-    }
+pcclResult_t pcclCollectPost(const pcclPostOp_t *post, uint32_t timeout_ms) { return await_post(post, timeout_ms, false); }
+
+pcclResult_t pcclWatchPost(const pcclPostOp_t *post, void (*ended)(void *context), void *context) {
+    return guarded_initialized([&] {
+        const auto found = ended ? post_of(post) : invalid("ended is NULL");
+        if (!found) return fail(found.error());
+        post->comm->runtime.office().watch(**found, [ended, context] { ended(context); });
+        return pcclSuccess;
+    });
 }
 
-}  // namespace
-
-pcclResult_t pcclAwaitPost(const pcclPostOp_t *post, uint32_t timeout_ms) {
+pcclResult_t pcclWatchRecv(const pcclRecvOp_t *recv, void (*ended)(void *context), void *context) {
     return guarded_initialized([&] {
-        if (!post || !post->comm) return fail(invalid("post is NULL or was not set by pcclPost"));
-        auto &comm = *post->comm;
-        peer::PostPtr found;
-        {
-            const std::lock_guard lock(comm.mutex);
-            if (const auto entry = comm.posts.find(post->number); entry != comm.posts.end()) found = entry->second;
-        }
-        if (!found)
-            return fail(pcclInvalidUsage, "no message with this handle is outstanding: it was never posted, or an earlier "
-                                          "pcclAwaitPost returned its outcome");
-        const OpenWait wait = comm.runtime.open_wait("the delivery of a message");
-        const auto outcome = comm.runtime.office().await(*found, deadline(timeout_ms));
-        if (!outcome && outcome.error().code == pcclTimeout) return fail(outcome.error());
-        const bool is_lost = outcome && found->is_doubtful && is_lost_rank(comm, found->to);
-        const std::lock_guard lock(comm.mutex);
-        comm.posts.erase(post->number);
-        if (is_lost) return fail(pcclRankConnectionLost, to_string(found->to) + " was lost before it confirmed the message");
-        return outcome ? pcclSuccess : fail(outcome.error());
+        const auto found = ended ? receive_of(recv) : invalid("ended is NULL");
+        if (!found) return fail(found.error());
+        recv->comm->runtime.office().watch(found->receive, [ended, context] { ended(context); });
+        return pcclSuccess;
     });
 }
 

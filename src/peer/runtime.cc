@@ -194,6 +194,10 @@ PostPtr Runtime::post(PeerId to, Tag tag, const std::byte *data, std::size_t byt
     return post;
 }
 
+void Runtime::reopen_tag_of(const PostPtr &failed) {
+    if (failed->closure != 0) run_on_io_thread([this, failed] { messages_.reopen(*failed); });
+}
+
 Status Runtime::take_message(Tag tag, std::size_t capacity, std::optional<Time> deadline, Message &out) {
     record_caller();
     const OpenWait wait = open_wait("a message");
@@ -256,7 +260,16 @@ Status Runtime::check_connected() const {
 // --------------------------------------------------------------------------------------------------------------- I/O thread --
 
 /// Ends the membership, and calls `then` when the master has received Leave.
-void Runtime::leave(std::function<void()> then) {
+void Runtime::leave(const std::function<void()> &then) {
+    bids_farewell_ = messages_.bid_farewell(monotonic_now(), [this, then] {
+        run_on_io_thread([this, then] {
+            if (std::exchange(bids_farewell_, false)) leave_now(then);
+        });
+    });
+    if (!bids_farewell_) leave_now(then);
+}
+
+void Runtime::leave_now(std::function<void()> then) {
     leaving_ = true;
     advertised_.fail_all({pcclRankConnectionLost, "this peer left the run"});
     withdraw_waiting_inputs({pcclRankConnectionLost, "this peer left the run"});
@@ -314,7 +327,7 @@ void Runtime::look_for_leave_file(Time now) {
 }
 
 void Runtime::tick() {
-    if (ends_) return end();
+    if (ends_ && !bids_farewell_) return end();
     const Time now = monotonic_now();
     if (now >= next_look_at_calls_) {
         blocked_ = blocked();

@@ -7,7 +7,7 @@ using namespace protocol;
 
 /// This object is being destroyed. Called at least once.
 void Runtime::end() {
-    if (!leaving_) leave([this] { shut(); });
+    if (!leaving_ && !bids_farewell_) leave([this] { shut(); });
 }
 
 /// The other peers know that this one has left. After this, no handler of the event loop uses this object for long.
@@ -25,6 +25,7 @@ void Runtime::start_over(const char *what) {
     inputs_.clear();
     effects_.clear();
     feeding_ = false;
+    bids_farewell_ = false;
     links_.clear({pcclInternalError, what});
     forget_order();
     advertised_.forget_all();

@@ -7,18 +7,18 @@
 namespace pccl::protocol {
 
 std::uint64_t PostSender::add(std::uint64_t number) {
-    queue_.push_back({last_ = number});
+    queue_.try_emplace(queue_.end(), last_ = number);
     return last_;
 }
 
 void PostSender::pop() {
-    queue_.pop_front();
+    queue_.erase(queue_.begin());
     offered_ = withdrawal_sent_ = granted_ = false;
 }
 
 std::optional<std::uint64_t> PostSender::link_down() {
     link_ = offered_ = withdrawal_sent_ = granted_ = false;
-    if (queue_.empty() || !queue_.front().withdrawn || queue_.front().handed_over) return std::nullopt;
+    if (queue_.empty() || !is_head_withdrawn() || may_be_delivered()) return std::nullopt;
     const std::uint64_t number = head();
     pop();
     return number;
@@ -26,7 +26,7 @@ std::optional<std::uint64_t> PostSender::link_down() {
 
 PostSender::Action PostSender::next() {
     if (!link_ || queue_.empty() || withdrawal_sent_) return Action::nothing;
-    if (queue_.front().withdrawn) {
+    if (is_head_withdrawn()) {
         withdrawal_sent_ = true;
         return Action::withdraw;
     }
@@ -38,14 +38,14 @@ PostVerdict PostSender::granted(std::uint64_t number) {
     if (queue_.empty() || number < head()) return PostVerdict::stale;
     if (number > head() || !offered_ || granted_) return PostVerdict::invalid;
     granted_ = true;
-    return queue_.front().withdrawn ? PostVerdict::stale : PostVerdict::fresh;
+    return is_head_withdrawn() ? PostVerdict::stale : PostVerdict::fresh;
 }
 
 PostVerdict PostSender::ended(std::uint64_t number, PostEnd how) {
     if (number > last_ || number == 0) return PostVerdict::invalid;
     if (queue_.empty() || number < head()) return PostVerdict::stale;
-    const Message &message = queue_.front();
-    if (number > message.number || !(offered_ || withdrawal_sent_)) return PostVerdict::invalid;
+    const Message &message = queue_.begin()->second;
+    if (number > head() || !(offered_ || withdrawal_sent_)) return PostVerdict::invalid;
     if (how == PostEnd::delivered && !message.handed_over) return PostVerdict::invalid;
     if (how == PostEnd::withdrawn && !message.withdrawn) return PostVerdict::invalid;
     pop();
@@ -53,17 +53,17 @@ PostVerdict PostSender::ended(std::uint64_t number, PostEnd how) {
 }
 
 bool PostSender::withdraw(std::uint64_t number) {
-    const auto found = std::ranges::find(queue_, number, &Message::number);
+    const auto found = queue_.find(number);
     if (found == queue_.end()) return false;
     if (found != queue_.begin()) {
         queue_.erase(found);
         return true;
     }
-    if (!offered_ && !found->handed_over) {
+    if (!offered_ && !found->second.handed_over) {
         pop();
         return true;
     }
-    found->withdrawn = true;
+    found->second.withdrawn = true;
     return false;
 }
 

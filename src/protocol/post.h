@@ -6,15 +6,14 @@
 // that end instead of accepting the message twice. A sender that gives a message up withdraws it, and the answer reports whether
 // that was in time. The sender can decide this without the receiver only while the link is down and the last byte of the message
 // was not handed to the link: then the receiver does not have the whole message, and has dropped the part that arrived. A
-// receiver that left the run cannot be asked. A message that it may have received counts as delivered, because it may have passed
-// on the content. Numbers never decrease, so a number larger than the last one tells the receiver that the messages before it are
-// over.
+// receiver that left the run cannot be asked. Numbers never decrease, so a number larger than the last one tells the receiver
+// that the messages before it are over.
 //
 // Frames can overtake each other on a link, but no frame arrives after its link has ended.
 #pragma once
 
 #include <cstdint>
-#include <deque>
+#include <map>
 #include <optional>
 
 namespace pccl::protocol {
@@ -42,10 +41,10 @@ public:
     std::uint64_t add(std::uint64_t number);
     bool empty() const { return queue_.empty(); }
     /// The message that is being offered or sent.
-    std::uint64_t head() const { return queue_.front().number; }
+    std::uint64_t head() const { return queue_.begin()->first; }
 
     /// Whether the sender has given the head up, so that it will not be offered again.
-    bool is_head_withdrawn() const { return queue_.front().withdrawn; }
+    bool is_head_withdrawn() const { return queue_.begin()->second.withdrawn; }
 
     void link_up() { link_ = true; }
     /// Returns the head if it was withdrawn and is over now, not delivered.
@@ -57,7 +56,7 @@ public:
     PostVerdict granted(std::uint64_t number);
     /// The last byte of the head was handed to the link.
     void handed_over() {
-        queue_.front().handed_over = true;
+        queue_.begin()->second.handed_over = true;
         granted_ = false;
     }
     /// fresh: the head is over, and the next message is the head.
@@ -65,17 +64,16 @@ public:
     /// Gives a message up. True: it is over and was not delivered. False: ended() or link_down() will report its end.
     bool withdraw(std::uint64_t number);
     /// The receiver can have the whole head; only it knows.
-    bool may_be_delivered() const { return !queue_.empty() && queue_.front().handed_over; }
+    bool may_be_delivered() const { return !queue_.empty() && queue_.begin()->second.handed_over; }
 
 private:
     struct Message {
-        std::uint64_t number = 0;
         bool handed_over = false;  ///< the receiver can have all of it
         bool withdrawn = false;
     };
     void pop();
 
-    std::deque<Message> queue_;
+    std::map<std::uint64_t, Message> queue_;  ///< by number
     std::uint64_t last_ = 0;
     bool link_ = false;
     bool offered_ = false, withdrawal_sent_ = false, granted_ = false;  ///< for the head, on this link

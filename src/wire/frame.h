@@ -43,21 +43,22 @@ enum class FrameKind : std::uint8_t {
     post_grant,     ///< the receiver has a place for message()
     post_chunk,     ///< chunk() of message()
     post_end,       ///< message() is over; `aux`: its protocol::PostEnd
-    post_withdraw,  ///< the sender withdraws message()
+    post_withdraw,  ///< the sender withdraws message(). `hop`: as in its offer
     ask_again,      ///< requests a frame whose payload had a wrong checksum; payload: its header, 64 bytes
     op_done,        ///< the sender has its result of the operation. `aux`: 1 if every member has, 0 if only the sender and the
                     ///< members below it in the tree of the view have
     fetch_ask,      ///< a newcomer requests state before its admission (fetch_calls.h)
     fetch_answer,   ///< no payload: the sender serves no state
     want_lanes,     ///< the link needs `aux` lanes; `index`: the number of workers with which the sender receives
+    post_farewell,  ///< `aux` 0: the sender is about to leave, and has sent ends_sent() on this link. `aux` 1: they have arrived
 };
-inline constexpr int kFrameKinds = 25;
+inline constexpr int kFrameKinds = 26;
 constexpr const char *name_of(FrameKind kind) {
-    constexpr const char *kNames[] = {"link_hello",      "link_accept", "op_open",      "reduce_chunk",   "gather_chunk",
-                                      "probe_data",      "probe_end",   "probe_result", "state_ask_list", "state_list",
-                                      "state_ask_chunk", "state_chunk", "state_refuse", "direct_chunk",   "reduce_credit",
-                                      "post_offer",      "post_grant",  "post_chunk",   "post_end",       "post_withdraw",
-                                      "ask_again",       "op_done",     "fetch_ask",    "fetch_answer",   "want_lanes"};
+    constexpr const char *kNames[] = {
+        "link_hello",    "link_accept",    "op_open",      "reduce_chunk",    "gather_chunk", "probe_data",    "probe_end",
+        "probe_result",  "state_ask_list", "state_list",   "state_ask_chunk", "state_chunk",  "state_refuse",  "direct_chunk",
+        "reduce_credit", "post_offer",     "post_grant",   "post_chunk",      "post_end",     "post_withdraw", "ask_again",
+        "op_done",       "fetch_ask",      "fetch_answer", "want_lanes",      "post_farewell"};
     static_assert(std::size(kNames) == kFrameKinds);
     return kNames[static_cast<std::size_t>(kind)];
 }
@@ -92,8 +93,11 @@ struct FrameHeader {
     // Messages between peers.
     std::uint64_t message() const { return epoch; }
     std::uint32_t queue() const { return index; }
-    std::uint32_t offer_position() const { return seq; }  ///< counts the offers for receives on this link, from 0
+    /// Counts the offers and withdrawals of messages for receives on this link, from 0.
+    std::uint32_t position() const { return seq; }
     std::uint64_t message_bytes() const { return offset; }
+    /// The number of post_end frames.
+    std::uint64_t ends_sent() const { return offset; }
 };
 static_assert(sizeof(FrameHeader) == 64 && std::is_trivially_copyable_v<FrameHeader>);
 inline constexpr std::size_t kFrameHeaderBytes = sizeof(FrameHeader);

@@ -148,6 +148,7 @@ private:
         post->bytes = input_.below(2) ? input_.take<std::uint8_t>() : wire::kMaxInlineMessage + input_.take<std::uint16_t>();
         post->data = kPosted.data();
         if (input_.one_in(4)) post->deadline = Time{};
+        post->matched = post->tag == Tag{1};
         scene_.messages.post(post);
         posts_.push_back(std::move(post));
     }
@@ -278,6 +279,11 @@ private:
     std::string message_frame(FrameHeader &header) {
         header.epoch = input_.below(4) != 0 ? input_.below(6) : input_.take<std::uint64_t>();
         header.tag = input_.below(2);
+        if (header.tag == 1) {
+            header.hop = 1;
+            header.index = static_cast<std::uint32_t>(input_.below(4));
+            header.seq = static_cast<std::uint32_t>(input_.below(8));
+        }
         switch (header.kind) {
         case FrameKind::post_offer: {
             header.aux = static_cast<std::uint32_t>(input_.mostly<std::uint16_t>(wire::kMinMessageChunk));

@@ -187,6 +187,24 @@ TEST_F(Messages, WithdrawnReceiveLeavesTheMessageToTheNextOne) {
     EXPECT_EQ(receive(0, 1, 1), 5);
 }
 
+TEST_F(Messages, FailureClosesItsTagUntilTheSenderKnows) {
+    join(2);
+    ASSERT_EQ(pcclSetMailbox(comms[0].get(), 1000, 1), pcclSuccess);
+    send(1, 0, 1, 10);
+    const pcclPeerId_t receiver = id(0);
+    const int value = 11;
+    pcclPostOp_t overdue{};
+    pcclPostOp_t behind{};
+    ASSERT_EQ(pcclSendAsync(comms[1].get(), &receiver, 1, &value, sizeof value, 0, &overdue), pcclSuccess);
+    ASSERT_EQ(pcclSendAsync(comms[1].get(), &receiver, 1, &value, sizeof value, PCCL_FOREVER, &behind), pcclSuccess);
+    EXPECT_EQ(pcclAwaitPost(&behind, PCCL_FOREVER), pcclRankConnectionFailed);
+    EXPECT_THAT(pcclGetLastError(), HasSubstr("an earlier one with its tag has failed"));
+    EXPECT_EQ(receive(0, 1, 1), 10);
+    send(1, 0, 1, 12);
+    EXPECT_EQ(receive(0, 1, 1), 12);
+    EXPECT_EQ(pcclAwaitPost(&overdue, 0), pcclRankConnectionFailed);
+}
+
 TEST_F(Messages, LostSenderEndsTheReceive) {
     join(3);
     const pcclPeerId_t sender = id(2);

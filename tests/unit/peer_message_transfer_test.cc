@@ -63,11 +63,12 @@ protected:
         scene.receive(of(at));
         return of(at).inbox.empty();
     }
-    PostPtr post(PeerId to, const std::string &text) {
+    PostPtr post(PeerId to, const std::string &text, bool matched = false) {
         const std::string &data = kept_.emplace_back(text);
         auto post = std::make_shared<Post>();
         post->to = to;
         post->tag = Tag{7};
+        post->matched = matched;
         post->data = reinterpret_cast<const std::byte *>(data.data());
         post->bytes = data.size();
         scene.messages.post(post);
@@ -263,6 +264,47 @@ TEST_F(RendezvousTest, AbortedReceiveLeavesTheMessageToTheNextOne) {
     for (const std::uint64_t part : {0U, 1U, 2U})
         send_part(part);
     expect_whole(next, second);
+}
+
+TEST_F(MessageTransferTest, MessageWithoutMemoryBlocksItsTagUntilItIsWithdrawn) {
+    constexpr std::uint64_t kImpossible = std::uint64_t{1} << 45;
+    scene.office.set_limits({UINT64_MAX, 10});
+    const auto matched = [](FrameHeader h, std::uint32_t position) {
+        h.hop = 1;
+        h.index = static_cast<std::uint32_t>(h.epoch);
+        h.seq = position;
+        return h;
+    };
+    send(kOther, matched(header(FrameKind::post_offer, 1, wire::kMaxChunkBytes, kImpossible), 0));
+    EXPECT_EQ(expect(kOther, FrameKind::post_end).aux, static_cast<unsigned>(protocol::PostEnd::no_memory));
+    send(kOther, matched(header(FrameKind::post_offer, 2, kChunk, 1), 1), "b");
+    send(kOther, matched(header(FrameKind::post_withdraw, 1), 3));
+    EXPECT_TRUE(sent_nothing(kOther));
+    send(kOther, matched(header(FrameKind::post_withdraw, 2), 2));
+    for (const std::uint64_t number : {2U, 1U}) {
+        const FrameHeader end = expect(kOther, FrameKind::post_end);
+        EXPECT_EQ(end.message(), number);
+        EXPECT_EQ(end.aux, static_cast<unsigned>(protocol::PostEnd::withdrawn));
+    }
+}
+
+TEST_F(MessageTransferTest, MessageWithoutMemoryFailsTheLaterOnes) {
+    const auto first = post(kOther, "a", true);
+    const auto second = post(kOther, "b", true);
+    FrameHeader refusal = expect(kOther, FrameKind::post_offer);
+    expect(kOther, FrameKind::post_offer);
+    refusal.kind = FrameKind::post_end;
+    refusal.aux = static_cast<unsigned>(protocol::PostEnd::no_memory);
+    send(kOther, refusal);
+    for (const PostPtr &message : {second, first}) {
+        FrameHeader end = expect(kOther, FrameKind::post_withdraw);
+        EXPECT_EQ(end.message(), message->number);
+        end.kind = FrameKind::post_end;
+        end.aux = static_cast<unsigned>(protocol::PostEnd::withdrawn);
+        send(kOther, end);
+    }
+    EXPECT_NE(scene.office.await(*first, Time{}).what().find("out of memory"), std::string::npos);
+    EXPECT_NE(scene.office.await(*second, Time{}).what().find("an earlier one"), std::string::npos);
 }
 
 TEST_F(MessageTransferTest, MessageIsSentAgainAfterASecondGrant) {

@@ -664,7 +664,11 @@ class Communicator(Closing, OperatorCalls, SparseCalls, OfThisProcess):
             raise PCCLError(Result(handle._outcome[0]), "pcclSend", handle.message)
 
     def send_async(self, to: uuid.UUID, data: Tensor, *, tag: int = 0, timeout: float | None = None) -> PostHandle:
-        """Starts `send` and returns. The rules of `post` apply."""
+        """Starts `send` and returns. Do not change `data` until the handle's `wait` has returned.
+
+        `wait` returns True only if the receiver has confirmed the message. If a message fails, all later ones with that receiver and tag fail
+        too, until a `wait` has reported one of these failures. So the receiver never gets a message behind a gap that you do not know of.
+        """
         receiver = instance(to, uuid.UUID, "to").bytes
         posted = self._communicator.post(receiver, view(data, "data"), integer(tag, "tag"), True, seconds(timeout))
         return PostHandle(self._communicator, posted)

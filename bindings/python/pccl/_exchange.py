@@ -40,8 +40,8 @@ class PostHandle(OfThisProcess):
     def wait(self, timeout: float | None = None) -> bool:
         """Waits until the outcome of the message is known. A second call returns the same.
 
-        True: the whole message is in the receiver's mailbox, or the receiver was lost before it could confirm that. False: the message was
-        not delivered and will not be, because the receiver was lost or its mailbox was full for the timeout of `post`.
+        True: the whole message is in the receiver's mailbox. False: the message will not be delivered, and `message` has the reason. If the
+        receiver was lost before it could confirm a message, the result is True after `post`, and False after `send_async`.
 
         Raises PCCLTimeoutError if the outcome is not known after `timeout` seconds (None: no limit). The message stays in flight, so wait
         again. Raises other PCCLErrors: INVALID_ARGUMENT if the message is larger than the receiver's mailbox, and those that end this peer's

@@ -108,7 +108,7 @@ void Communicator::released() {
     }
     const auto posts = std::move(posts_);
     posts_.clear();
-    for (const auto &post : posts)
+    for (const auto &[number, post] : posts)
         post->end(pcclInvalidUsage, "the communicator was closed before the outcome was known: the message may have been "
                                     "delivered or not. Wait for posts before you close "
                                     "it");

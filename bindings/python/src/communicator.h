@@ -231,7 +231,7 @@ private:
     std::map<std::uint64_t, std::deque<std::shared_ptr<Operation>>> inflight_;
     pccl::peer::BuffersInUse buffers_;  ///< of `inflight_`
     /// Messages whose outcome is not known.
-    std::vector<std::shared_ptr<Post>> posts_;
+    std::map<std::uint64_t, std::shared_ptr<Post>> posts_;  ///< by the number in their handles
     std::size_t posts_after_drain_ = 0;
 };
 

@@ -7,6 +7,8 @@
 #include <cmath>
 #include <cstring>
 
+#include <pccl/extend.h>
+
 #include "communicator.h"
 
 namespace pccl_python {
@@ -111,7 +113,7 @@ std::shared_ptr<Post> Communicator::post(const nb::bytes &to, const nb::object &
         blocking(*this, name, {}, start).check(name);
     else
         check(start(), name);
-    posts_.push_back(post);
+    posts_[post->handle_.number] = post;
     return post;
 }
 
@@ -121,7 +123,7 @@ Outcome Communicator::await_once(Post &post, std::uint32_t limit) {
     post.awaited_ = false;
     if (outcome.result != pcclTimeout && !post.ended_) {  // otherwise the communicator was closed during the wait
         post.end(outcome.result, outcome.why);
-        std::erase_if(posts_, [&](const auto &other) { return other.get() == &post; });
+        posts_.erase(post.handle_.number);
     }
     return outcome;
 }
@@ -131,10 +133,13 @@ void Communicator::drain_dropped_posts() {
     constexpr std::size_t kFew = 64;
     posts_after_drain_ = std::min(posts_after_drain_, posts_.size());
     if (posts_.size() > kFew && posts_.size() < 2 * posts_after_drain_) return;  // each post would look at all others
-    const auto posts = posts_;
-    for (const auto &post : posts) {
-        if (post.use_count() == 2 && !post->awaited_) await_once(*post, 0);
-    }
+    std::vector<std::shared_ptr<Post>> ended;  // freeing their data can run any code of the program
+    std::erase_if(posts_, [&](const auto &entry) {
+        const std::shared_ptr<Post> &post = entry.second;
+        if (post.use_count() > 1 || pcclCollectPost(&post->handle_, 0) == pcclTimeout) return false;
+        ended.push_back(post);
+        return true;
+    });
     posts_after_drain_ = posts_.size();
 }
 

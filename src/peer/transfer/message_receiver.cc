@@ -17,6 +17,7 @@ using wire::FrameKind;
 void MessageTransfer::send_end(Link &link, const Inbound &queue, std::uint64_t message, PostEnd how) {
     FrameHeader header = header_of(FrameKind::post_end, queue.number, message);
     header.aux = static_cast<std::uint32_t>(how);
+    ++sources_.at(link.other()).ends_sent;
     link.send_urgent(small_frame(header, {}));
 }
 
@@ -39,32 +40,39 @@ Intake MessageTransfer::on_offer(const FrameHeader &header) {
         header.message_bytes() / header.aux >= wire::kMaxMessageChunks) {
         return Intake::reject("an offer of a message in too many chunks");
     }
-    if (header.hop > 1) return Intake::reject("an offer of a message of an unknown kind");
     return Intake::take(whole ? Buffer(new std::byte[header.bytes]) : nullptr);
 }
 
-/// Considers the offers for receives in the order of their positions.
-Status MessageTransfer::sort_offer(Link &link, Offer offer) {
-    if (offer.header.hop == 0) return consider(link, std::move(offer));
+/// Considers the requests about matched messages in the order of their positions.
+Status MessageTransfer::sort_request(Link &link, Request request) {
+    // A queue can have the withdrawal of a message that has ended, and the offer and the withdrawal of its next one, in flight.
+    constexpr std::uint32_t kMostInFlight = 3 * wire::kMessageQueues;
+    if (request.header.hop == 0) return consider(link, std::move(request));
     Source &source = sources_[link.other()];
-    if (const std::uint32_t position = offer.header.offer_position(); position != source.next_position) {
-        if (position - source.next_position >= wire::kMessageQueues || source.early_offers.contains(position))
-            return invalid("an offer of a message with an impossible position");
-        if (source.early_bytes + offer.header.bytes > wire::kEagerMessageBytes) offer.payload = nullptr;
-        if (offer.payload) source.early_bytes += offer.header.bytes;
-        source.early_offers.emplace(position, std::move(offer));
+    source.has_sent_matched = true;
+    if (const std::uint32_t position = request.header.position(); position != source.next_position) {
+        if (position - source.next_position >= kMostInFlight || source.early_requests.contains(position))
+            return invalid("a frame of a message with an impossible position");
+        if (source.early_bytes + request.header.bytes > wire::kEagerMessageBytes) request.payload = nullptr;
+        if (request.payload) source.early_bytes += request.header.bytes;
+        source.early_requests.emplace(position, std::move(request));
         return {};
     }
     for (;;) {
-        PCCL_TRY(consider(link, std::move(offer)));
-        auto next = source.early_offers.extract(++source.next_position);
+        PCCL_TRY(consider(link, std::move(request)));
+        auto next = source.early_requests.extract(++source.next_position);
         if (!next) return {};
-        offer = std::move(next.mapped());
-        if (offer.payload) source.early_bytes -= offer.header.bytes;
+        request = std::move(next.mapped());
+        if (request.payload) source.early_bytes -= request.header.bytes;
     }
 }
 
-Status MessageTransfer::consider(Link &link, Offer offer) {
+Status MessageTransfer::consider(Link &link, Request request) {
+    if (request.header.kind == FrameKind::post_withdraw) return consider_withdrawal(link, request.header);
+    return consider_offer(link, std::move(request));
+}
+
+Status MessageTransfer::consider_offer(Link &link, Request offer) {
     const FrameHeader &header = offer.header;
     Inbound &queue = inbound(link, header);
     switch (queue.state.offered(header.message())) {
@@ -100,9 +108,9 @@ void MessageTransfer::advance(PeerId from, Order order, bool is_in_turn) {
     if (line.placed.empty() && line.unplaced.empty()) lines.erase(order);
 }
 
-/// False: the message stays without a place. True: it has one, or it never will and has ended.
+/// False: the message stays without a place. True: it has one, or it never will.
 bool MessageTransfer::find_place(Inbound &queue, Line &line, bool is_in_turn) {
-    if (queue.stage == Inbound::Stage::draining) return false;
+    if (queue.stage == Inbound::Stage::draining || queue.stage == Inbound::Stage::refused) return false;
     Link *const link = links_.up(queue.message.from);
     const auto room =
         link ? office_.admit(queue.message, is_in_turn, queue.admission, line.in_library == 0) : PostOffice::Room::later;
@@ -127,8 +135,18 @@ bool MessageTransfer::find_place(Inbound &queue, Line &line, bool is_in_turn) {
     if (queue.place())
         grant(queue);
     else
-        finish(*link, queue, PostEnd::no_memory);
+        refuse(*link, queue);
     return true;
+}
+
+/// There is no memory for the message. A matched one blocks its line until its sender has withdrawn it and all later ones.
+void MessageTransfer::refuse(Link &link, Inbound &queue) {
+    if (!queue.message.matched) return finish(link, queue, PostEnd::no_memory);
+    leave_line(queue);
+    release_place(queue);
+    line_of(queue).unplaced[queue.message.number] = &queue;
+    queue.stage = Inbound::Stage::refused;
+    send_end(link, queue, queue.message.number, PostEnd::no_memory);
 }
 
 /// Takes a message out of its line, and out of the offers that wait. It keeps its admission.
@@ -143,15 +161,20 @@ void MessageTransfer::leave_line(Inbound &queue) {
 void MessageTransfer::wait_for_place(Inbound &queue) {
     queue.stage = Inbound::Stage::waiting;
     queue.turn = ++last_turn_;
-    (queue.message.matched ? waiting_sends_ : waiting_posts_)[queue.turn] = &queue;
-    if (queue.message.matched) sends_by_tag_[{queue.message.tag, queue.turn}] = &queue;
-    has_waiting_ = !waiting_sends_.empty();
+    if (!queue.message.matched) {
+        waiting_posts_[queue.turn] = &queue;
+        return;
+    }
+    sends_by_size_[{queue.message.bytes, queue.turn}] = &queue;
+    sends_by_tag_[{queue.message.tag, queue.turn}] = &queue;
+    has_waiting_ = true;
 }
 
 void MessageTransfer::stop_waiting(const Inbound &queue) {
-    (queue.message.matched ? waiting_sends_ : waiting_posts_).erase(queue.turn);
+    waiting_posts_.erase(queue.turn);
+    sends_by_size_.erase({queue.message.bytes, queue.turn});
     sends_by_tag_.erase({queue.message.tag, queue.turn});
-    has_waiting_ = !waiting_sends_.empty();
+    has_waiting_ = !sends_by_size_.empty();
 }
 
 void MessageTransfer::grant(Inbound &queue) {
@@ -180,10 +203,10 @@ void MessageTransfer::grant_posts() {
         is_in_turn = try_to_grant(*(next++)->second, is_in_turn) && is_in_turn;
 }
 
-/// Thousands of offers can wait, so this stops at the first that does not fit. The next tick tries all.
+/// Thousands of offers can wait. If the smallest does not fit, none does.
 void MessageTransfer::room_made() {
     grant_posts();
-    while (!waiting_sends_.empty() && try_to_grant(*waiting_sends_.begin()->second, true)) {
+    while (!sends_by_size_.empty() && try_to_grant(*sends_by_size_.begin()->second, true)) {
     }
 }
 
@@ -194,7 +217,7 @@ void MessageTransfer::receive_waits(Tag tag) {
 
 void MessageTransfer::grant_waiting() {
     grant_posts();
-    for (auto next = waiting_sends_.begin(); next != waiting_sends_.end();)
+    for (auto next = sends_by_size_.begin(); next != sends_by_size_.end();)
         try_to_grant(*(next++)->second, true);
 }
 
@@ -226,7 +249,7 @@ bool MessageTransfer::receive(Link &link, const FrameHeader &header, std::byte *
         const bool whole = header.bytes == header.message_bytes();
         const Buffer content = !whole ? nullptr : keep && keep.get() == payload ? keep : Buffer(new std::byte[header.bytes]);
         if (whole && content != keep) std::copy_n(payload, header.bytes, content.get());
-        if (const Status sorted = sort_offer(link, {header, content}); !sorted) link.give_up(sorted.what());
+        if (const Status sorted = sort_request(link, {header, content}); !sorted) link.give_up(sorted.what());
         return true;
     }
     Inbound &queue = inbound(link, header);
@@ -257,10 +280,11 @@ void MessageTransfer::unwritable(Link &link, const FrameHeader &header) {
                                   "receive has returned a final code"});
 }
 
-Intake MessageTransfer::on_withdrawal(Link &link, const FrameHeader &header) {
+/// A matched message is the newest of its line, because its sender has withdrawn the later ones before.
+Status MessageTransfer::consider_withdrawal(Link &link, const FrameHeader &header) {
     Inbound &queue = inbound(link, header);
     switch (queue.state.withdrawn(header.message())) {
-    case PostVerdict::invalid: return Intake::reject("a withdrawal of a message that was not offered");
+    case PostVerdict::invalid: return invalid("a withdrawal of a message that was not offered");
     case PostVerdict::stale: return {};
     case PostVerdict::repeat: send_end(link, queue, header.message(), queue.state.last_end()); return {};
     case PostVerdict::fresh: break;
@@ -268,7 +292,6 @@ Intake MessageTransfer::on_withdrawal(Link &link, const FrameHeader &header) {
     send_end(link, queue, header.message(), queue.state.last_end());
     if (queue.stage == Inbound::Stage::idle) return {};  // its offer has not been considered
     const Order order = order_of(queue.message);
-    if (queue.admission.into) drain_later_ones(queue);
     forget_message(queue);
     advance(link.other(), order);
     room_made();
@@ -334,8 +357,10 @@ void MessageTransfer::sender_unlinked(PeerId from) {
     }
     source.lines.clear();
     source.next_position = 0;
-    source.early_offers.clear();
+    source.early_requests.clear();
     source.early_bytes = 0;
+    source.ends_sent = 0;
+    source.has_sent_matched = false;
 }
 
 void MessageTransfer::finish(Link &link, Inbound &queue, PostEnd how) {
@@ -353,11 +378,14 @@ void MessageTransfer::forget_message(Inbound &queue) {
     queue.chunks.clear();
 }
 
+/// The end leaves before the program gets the message, because the program may end its process at once.
 void MessageTransfer::deliver(Link &link, Inbound &queue) {
     leave_line(queue);
     if (queue.admission.into) link.detach(&queue);
-    office_.deliver(std::exchange(queue.message, {}), std::exchange(queue.admission, {}));
+    Message message = std::move(queue.message);
+    const PostOffice::Admission admission = std::exchange(queue.admission, {});
     finish(link, queue, PostEnd::delivered);
+    office_.deliver(std::move(message), admission);
 }
 
 }  // namespace pccl::peer

@@ -1,4 +1,4 @@
-// The sender's side of messages. See message_transfer.h.
+// How the sender queues, offers and sends messages. See message_transfer.h.
 #include <algorithm>
 #include <utility>
 
@@ -9,7 +9,6 @@
 
 namespace pccl::peer {
 
-using protocol::PostEnd;
 using protocol::PostSender;
 using protocol::PostVerdict;
 using wire::FrameHeader;
@@ -40,13 +39,28 @@ void MessageTransfer::post(const PostPtr &post) {
                                     " has left the run");
     }
     Destination &destination = destinations_[to];
-    Window &window = destination.windows[order_of(*post)];
-    Outbound &queue = queue_for(*post, destination, window);
-    queue.posts.push_back(post);
-    destination.used = true;
+    if (const auto closed = destination.closed_tags.find(post->tag); post->matched && closed != destination.closed_tags.end())
+        return fail_behind_closure(*post, closed->second);
+    enqueue(post);
     if (!links_.up(to)) links_.need(to);
-    post->number = queue.state.add(++destination.last_message);
+}
+
+/// Gives a message its number, and puts it behind the others of its order.
+void MessageTransfer::enqueue(const PostPtr &post) {
+    const PeerId to = post->to;
+    Destination &destination = destinations_.at(to);
+    post->number = ++destination.last_message;
+    if (post->deadline) deadlines_[{*post->deadline, to, post->number}] = post;
+    Window &window = destination.windows[order_of(*post)];
+    if (window.withdrawn_from != 0) {
+        window.set_aside[post->number] = post;
+        return;
+    }
+    Outbound &queue = queue_for(*post, destination, window);
+    queue.posts[post->number] = post;
+    queue.state.add(post->number);
     window.open[post->number] = &queue;
+    destination.used = true;
     fill_window(to, order_of(*post));
 }
 
@@ -80,15 +94,22 @@ MessageTransfer::Outbound *MessageTransfer::find_queue(PeerId to, std::uint32_t 
     return found == destinations_.end() || number >= found->second.queues.size() ? nullptr : &found->second.queues[number];
 }
 
+/// Does nothing unless the oldest message of the queue was given up, and its receiver has not been told on the present link.
+void MessageTransfer::send_withdrawal(Outbound &queue) {
+    Link *const link = links_.up(queue.to);
+    if (!link || !queue.state.is_head_withdrawn() || queue.state.next() != PostSender::Action::withdraw) return;
+    stop_sending(queue);
+    FrameHeader header = header_of(FrameKind::post_withdraw, queue.number, queue.state.head());
+    header.hop = queue.oldest()->matched;
+    if (queue.oldest()->matched) header.seq = destinations_.at(queue.to).next_position++;
+    link->send_urgent(small_frame(header, {}));
+}
+
 /// Sends the frame that the oldest message of the queue needs, if its turn has come.
 void MessageTransfer::send_next(Outbound &queue) {
-    Link *link = links_.up(queue.to);
-    if (!link || queue.posts.empty()) return;
-    if (queue.state.is_head_withdrawn() && queue.state.next() == PostSender::Action::withdraw) {
-        stop_sending(queue);
-        link->send_urgent(small_frame(header_of(FrameKind::post_withdraw, queue.number, queue.state.head()), {}));
-    }
-    fill_window(queue.to, order_of(*queue.posts.front()));
+    if (queue.posts.empty()) return;
+    send_withdrawal(queue);
+    fill_window(queue.to, order_of(*queue.oldest()));
 }
 
 /// Offers further messages, strictly in their order.
@@ -108,13 +129,13 @@ void MessageTransfer::fill_window(PeerId to, const Order &order) {
             offer(*link, destination, queue);
         }
         window.last_offered = next->first;
-        window.offered_bytes += queue.posts.front()->bytes;
+        window.offered_bytes += queue.oldest()->bytes;
     }
     if (window.last_offered != before) link->kick();
 }
 
 void MessageTransfer::offer(Link &link, Destination &destination, Outbound &queue) {
-    const Post &post = *queue.posts.front();
+    const Post &post = *queue.oldest();
     const std::size_t least = link.round_trip() < kLongPath ? kChunkBytes : kLongPathChunkBytes;
     queue.next_chunk = 0;
     queue.chunk_bytes =
@@ -141,7 +162,7 @@ bool MessageTransfer::Window::produce(Link &, OutFrame &frame) {
 }
 
 bool MessageTransfer::Outbound::next_frame(OutFrame &frame) {
-    const Post &post = *posts.front();
+    const Post &post = *oldest();
     const std::size_t begin = next_chunk * chunk_bytes;
     frame.header = header_of(FrameKind::post_chunk, number, post.number);
     frame.header.tag = post.tag.value;
@@ -160,29 +181,23 @@ bool MessageTransfer::Outbound::next_frame(OutFrame &frame) {
 
 void MessageTransfer::send_again(Link &link, const FrameHeader &sent) {
     Outbound *const queue = find_queue(link.other(), sent.queue());
-    if (!queue || queue->posts.empty() || queue->posts.front()->number != sent.message()) return;  // the message has ended
-    const Post &post = *queue->posts.front();
-    if (!post.spoiled.empty()) return;
+    if (!queue || queue->posts.empty() || queue->oldest()->number != sent.message()) return;  // the message has ended
+    const Post &post = *queue->oldest();
+    if (queue->state.is_head_withdrawn()) return;
     const std::size_t begin = sent.chunk() * queue->chunk_bytes;
     if (sent.chunk() >= queue->next_chunk || sent.bytes != std::min(queue->chunk_bytes, post.bytes - begin))
         return link.give_up("it requests a message chunk again that was not sent to it");
     const Buffer copy(new std::byte[sent.bytes]);
-    if (!copy_carefully(copy.get(), post.data + begin, sent.bytes)) return withdraw_spoiled(*queue, "freed");
-    if (kernel::checksum(copy.get(), sent.bytes) != sent.checksum) return withdraw_spoiled(*queue, "modified");
-    link.send_again(sent, copy);
-}
-
-void MessageTransfer::withdraw_spoiled(Outbound &queue, const char *what) {
-    Post &post = *queue.posts.front();
-    post.spoiled = "the message to " + to_string(queue.to) + " was " + what +
-                   " while it was sent. Do not change its memory until the call has returned";
-    if (queue.state.withdraw(post.number)) return complete_and_continue(queue, post.number, pcclInvalidUsage, post.spoiled);
-    send_next(queue);
+    const bool is_readable = copy_carefully(copy.get(), post.data + begin, sent.bytes);
+    if (is_readable && kernel::checksum(copy.get(), sent.bytes) == sent.checksum) return link.send_again(sent, copy);
+    give_up(PostPtr(queue->oldest()),
+            {pcclInvalidUsage, "the message to " + to_string(post.to) + " was " + (is_readable ? "modified" : "freed") +
+                                   " while it was sent. Do not change its memory until the call has returned"});
 }
 
 /// The memory of the oldest message is not read after this.
 void MessageTransfer::stop_sending(Outbound &queue) {
-    const Post &post = *queue.posts.front();
+    const Post &post = *queue.oldest();
     Window &window = destinations_.at(queue.to).windows.at(order_of(post));
     window.sending.erase(post.number);
     if (Link *link = links_.up(queue.to)) {
@@ -191,149 +206,29 @@ void MessageTransfer::stop_sending(Outbound &queue) {
     }
 }
 
-void MessageTransfer::complete(Outbound &queue, std::uint64_t number, pcclResult_t code, const std::string &why) {
-    const auto found = std::ranges::find(queue.posts, number, [](const PostPtr &post) { return post->number; });
-    if (found == queue.posts.end()) return;
-    Destination &destination = destinations_.at(queue.to);
-    if (found == queue.posts.begin()) {
-        stop_sending(queue);
-        destination.eager_bytes -= std::exchange(queue.eager_bytes, 0);
-    }
-    const PostPtr post = std::move(*found);
-    queue.posts.erase(found);
-    if (post->matched && queue.posts.empty()) destination.idle.insert(queue.number);
-    Window &window = destination.windows.at(order_of(*post));
-    window.open.erase(number);
-    if (number <= window.last_offered) window.offered_bytes -= post->bytes;
-    if (window.open.empty()) destination.windows.erase(order_of(*post));
-    if (post->spoiled.empty())
-        office_.complete(*post, code, why);
-    else
-        office_.complete(*post, pcclInvalidUsage, post->spoiled);
-}
-
-/// Completes a message, and offers the messages that have waited for its queue or for its room in the window.
-void MessageTransfer::complete_and_continue(Outbound &queue, std::uint64_t number, pcclResult_t code, const std::string &why) {
-    const Order order = order_of(**std::ranges::find(queue.posts, number, [](const PostPtr &post) { return post->number; }));
-    complete(queue, number, code, why);
-    send_next(queue);
-    fill_window(queue.to, order);
-}
-
-void MessageTransfer::complete_all(PeerId to, pcclResult_t code, const std::string &why) {
-    const auto found = destinations_.find(to);
-    if (found == destinations_.end()) return;
-    for (Outbound &queue : found->second.queues) {
-        while (!queue.posts.empty())
-            complete(queue, queue.posts.front()->number, code, why);
-    }
-    destinations_.erase(found);
-}
-
-/// A message that the peer may have received counts as delivered, because the peer may have acted on it. The peer cannot have a
-/// message while an earlier one of its order is incomplete, unless that one was withdrawn.
-void MessageTransfer::receiver_gone(PeerId to) {
-    const auto found = destinations_.find(to);
-    if (found == destinations_.end()) return;
-    std::vector<Outbound *> delivered;
-    for (const auto &[order, window] : found->second.windows) {
-        for (const auto &[number, queue] : window.open) {
-            if (queue->state.head() != number) break;
-            queue->posts.front()->is_doubtful = number != window.open.begin()->first;
-            if (queue->state.may_be_delivered())
-                delivered.push_back(queue);
-            else if (!queue->state.is_head_withdrawn())
-                break;
-        }
-    }
-    for (Outbound *const queue : delivered)
-        complete(*queue, queue->state.head(), pcclSuccess, "");
-    complete_all(to, pcclRankConnectionLost, to_string(to) + " has left the run");
-}
-
 Intake MessageTransfer::on_grant(PeerId from, const FrameHeader &header) {
     Outbound *const queue = find_queue(from, header.queue());
     const PostVerdict heard = queue ? queue->state.granted(header.message()) : PostVerdict::invalid;
     if (heard == PostVerdict::invalid) return Intake::reject("a grant for a message that was not offered");
     if (heard != PostVerdict::fresh) return {};
-    const Post &post = *queue->posts.front();
+    const Post &post = *queue->oldest();
     queue->next_chunk = 0;
     if (Link *link = links_.up(from); link && post.bytes > 0) {
         Window &window = destinations_.at(from).windows.at(order_of(post));
         window.sending[post.number] = queue;
         link->add_producer(&window);
+        link->wake(&window);
         link->kick();
     }
     return {};
 }
 
-Intake MessageTransfer::on_end(PeerId from, const FrameHeader &header) {
-    Outbound *const queue = find_queue(from, header.queue());
-    if (header.aux >= protocol::kPostEnds || !queue) return Intake::reject("an end of a message that does not exist");
-    const auto how = static_cast<PostEnd>(header.aux);
-    const PostVerdict heard = queue->state.ended(header.message(), how);
-    if (heard == PostVerdict::invalid) return Intake::reject("an end that is impossible for its message");
-    if (heard != PostVerdict::fresh) return {};
-    const std::string to = to_string(from);
-    switch (how) {
-    case PostEnd::delivered: complete_and_continue(*queue, header.message(), pcclSuccess, ""); break;
-    case PostEnd::withdrawn:
-        complete_and_continue(
-            *queue, header.message(), pcclRankConnectionFailed,
-            to + " did not accept the message in time: it does not wait for it and its mailbox is full, or the path to it "
-                 "is slow");
-        break;
-    case PostEnd::too_large:
-        complete_and_continue(*queue, header.message(), pcclInvalidArgument,
-                              "the message is larger than the mailbox of " + to + " (pcclSetMailbox)");
-        break;
-    case PostEnd::no_memory:
-        complete_and_continue(*queue, header.message(), pcclRankConnectionFailed, to + " is out of memory for the message");
-        break;
-    }
-    return {};
-}
-
-void MessageTransfer::receiver_unlinked(PeerId to) {
-    const auto found = destinations_.find(to);
-    if (found == destinations_.end()) return;
-    Destination &destination = found->second;
-    destination.next_position = 0;
-    destination.eager_bytes = 0;
-    for (auto &[order, window] : destination.windows) {
-        window.sending.clear();
-        window.last_offered = 0;
-        window.offered_bytes = 0;
-    }
-    for (Outbound &queue : destination.queues) {
-        queue.eager_bytes = 0;
-        if (const auto over = queue.state.link_down())
-            complete(queue, *over, pcclRankConnectionFailed,
-                     "the message was not delivered to " + to_string(to) + " in time: the connection to it broke");
-    }
-}
-
-/// Withdraws the messages whose time has passed, and requests the links that are in use.
-void MessageTransfer::watch_deadlines(Time now) {
-    const bool requests = now >= next_request_;
-    if (requests) next_request_ = now + kRequestInterval;
+/// Tells the master at intervals which links the messages use, so that it keeps them or makes them again.
+void MessageTransfer::request_links(Time now) {
+    if (now < next_request_) return;
+    next_request_ = now + kRequestInterval;
     for (auto &[to, destination] : destinations_) {
-        for (Outbound &queue : destination.queues) {
-            if (queue.posts.empty()) continue;
-            destination.used = true;
-            const auto posts = queue.posts;
-            for (const PostPtr &post : posts) {
-                if (!post->deadline || now < *post->deadline) continue;
-                post->deadline.reset();
-                if (queue.state.withdraw(post->number))
-                    complete(queue, post->number, pcclRankConnectionFailed,
-                             to_string(to) + " was not reachable in time, or accepted earlier messages too slowly");
-            }
-        }
-        // A second pass, so that no overdue message is offered.
-        for (Outbound &queue : destination.queues)
-            send_next(queue);
-        if (requests && std::exchange(destination.used, false)) links_.need(to);
+        if (std::exchange(destination.used, false) || !destination.windows.empty()) links_.need(to);
     }
 }
 

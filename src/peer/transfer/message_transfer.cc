@@ -6,6 +6,13 @@ namespace pccl::peer {
 using wire::FrameHeader;
 using wire::FrameKind;
 
+namespace {
+
+/// A peer that leaves waits this long for a sender that does not answer.
+constexpr Duration kLongestFarewell = std::chrono::seconds(3);
+
+}  // namespace
+
 MessageTransfer::~MessageTransfer() { end(pcclRankConnectionLost, "this peer left the run"); }
 
 FrameHeader MessageTransfer::header_of(FrameKind kind, std::uint32_t queue, std::uint64_t message) {
@@ -17,20 +24,27 @@ FrameHeader MessageTransfer::header_of(FrameKind kind, std::uint32_t queue, std:
 }
 
 std::vector<FrameKind> MessageTransfer::kinds() const {
-    return {FrameKind::post_offer, FrameKind::post_grant, FrameKind::post_chunk, FrameKind::post_end, FrameKind::post_withdraw};
+    return {FrameKind::post_offer, FrameKind::post_grant,    FrameKind::post_chunk,
+            FrameKind::post_end,   FrameKind::post_withdraw, FrameKind::post_farewell};
 }
 
 Intake MessageTransfer::prepare_receive(Link &link, const FrameHeader &header) {
     if (header.kind != FrameKind::post_offer && header.kind != FrameKind::post_chunk && header.bytes != 0) {
         return Intake::reject("a control frame of a message with a payload");
     }
+    if (header.hop > 1) return Intake::reject("a frame of a message of an unknown kind");
     if (header.queue() >= wire::kMessageQueues) return Intake::reject("a message in a queue that does not exist");
     switch (header.kind) {
     case FrameKind::post_offer: return on_offer(header);
     case FrameKind::post_chunk: return on_chunk(link, header);
-    case FrameKind::post_withdraw: return on_withdrawal(link, header);
+    case FrameKind::post_withdraw: {
+        const Status sorted = sort_request(link, {header, nullptr});
+        if (!sorted) link.give_up(sorted.what());
+        return {};
+    }
+    case FrameKind::post_farewell: return on_farewell(link, header);
     case FrameKind::post_grant: return on_grant(link.other(), header);
-    default: return on_end(link.other(), header);
+    default: return on_end(link, header);
     }
 }
 
@@ -47,6 +61,7 @@ void MessageTransfer::link_down(PeerId other) {
     receiver_unlinked(other);
     sender_unlinked(other);
     grant_waiting();
+    end_farewell_to(other);
 }
 
 void MessageTransfer::peer_gone(PeerId other) {
@@ -81,18 +96,73 @@ void MessageTransfer::end(pcclResult_t code, const std::string &why) {
     members_.clear();
     while (!destinations_.empty()) {
         const PeerId to = destinations_.begin()->first;
-        complete_all(to, code == pcclSuccess ? pcclRankConnectionLost : code, why);
+        complete_all(to, {code == pcclSuccess ? pcclRankConnectionLost : code, why});
     }
     for (const auto &[from, source] : sources_)
         sender_unlinked(from);
     sources_.clear();
     office_.end(code, why);
+    end_farewell();
 }
 
+/// Its cost does not grow with the messages that wait.
 void MessageTransfer::tick(Time now) {
-    watch_deadlines(now);
-    drain_recalled();
-    grant_waiting();
+    give_up_overdue(now);
+    request_links(now);
+    if (office_.has_recalled()) drain_recalled();
+    for (const Tag tag : office_.take_awaited_tags())
+        receive_waits(tag);
+    room_made();
+    if (farewell_ && now >= farewell_->deadline) end_farewell();
+}
+
+// ------------------------------------------------------------------------------------------------------------------ farewell --
+
+/// The master's news of this peer's departure can overtake the ends of its last messages, and so can a frame on another lane. So
+/// the farewell counts the ends.
+bool MessageTransfer::bid_farewell(Time now, std::function<void()> then) {
+    Farewell farewell{{}, now + kLongestFarewell, std::move(then)};
+    for (const auto &[from, source] : sources_) {
+        Link *const link = links_.up(from);
+        if (!link || !source.has_sent_matched) continue;
+        FrameHeader header = header_of(FrameKind::post_farewell, 0, 0);
+        header.offset = source.ends_sent;
+        link->send_urgent(small_frame(header, {}));
+        farewell.unanswered.insert(from);
+    }
+    if (farewell.unanswered.empty()) return false;
+    farewell_ = std::move(farewell);
+    return true;
+}
+
+Intake MessageTransfer::on_farewell(Link &link, const FrameHeader &header) {
+    if (header.aux > 1) return Intake::reject("a farewell of an unknown kind");
+    if (header.aux == 1) {
+        end_farewell_to(link.other());
+        return {};
+    }
+    destinations_[link.other()].farewell_after = header.ends_sent();
+    answer_farewell(link);
+    return {};
+}
+
+/// Answers if the peer has bid farewell, and no end that it has sent can still complete a message.
+void MessageTransfer::answer_farewell(Link &link) {
+    Destination &destination = destinations_.at(link.other());
+    if (!destination.farewell_after) return;
+    if (destination.ends_received < *destination.farewell_after && !destination.windows.empty()) return;
+    destination.farewell_after.reset();
+    FrameHeader header = header_of(FrameKind::post_farewell, 0, 0);
+    header.aux = 1;
+    link.send_urgent(small_frame(header, {}));
+}
+
+void MessageTransfer::end_farewell_to(PeerId other) {
+    if (farewell_ && farewell_->unanswered.erase(other) != 0 && farewell_->unanswered.empty()) end_farewell();
+}
+
+void MessageTransfer::end_farewell() {
+    if (const auto farewell = std::exchange(farewell_, std::nullopt)) farewell->then();
 }
 
 }  // namespace pccl::peer

@@ -13,8 +13,6 @@ namespace {
 Error sender_left() { return {pcclRankConnectionLost, "cannot receive the message: its sender has left the run"}; }
 Error wait_aborted() { return {pcclRankConnectionLost, "pcclAbort was called"}; }
 
-bool accepts(const Receive &receive, const Message &message) { return !receive.from || *receive.from == message.from; }
-
 Message without_data(const Message &message) {
     return {message.from, message.tag, message.number, nullptr, message.bytes, message.matched};
 }
@@ -36,14 +34,16 @@ PostOffice::Room PostOffice::admit(const Message &offer, bool is_in_turn, Admiss
     if (over_) return Room::later;
     if (!offer.matched && offer.bytes > limits_.bytes) return Room::never;
     const ReceivePtr receive = offer.matched && may_claim_receive ? receive_for(offer) : nullptr;
-    if (receive && receive->lent && offer.bytes > wire::kMaxInlineMessage) {
-        receive->stage = Receive::Stage::filling;
+    // An older receive that is promised to another message could still take a later message of this sender.
+    if (receive && receive->from && receive->lent && offer.bytes > wire::kMaxInlineMessage &&
+        open_.oldest_for(offer) == receive) {
+        set_stage(receive, Stage::filling);
         admission = {receive, receive->lent};
         return Room::yes;
     }
     const bool fits = is_in_turn && bytes_ + offer.bytes <= limits_.bytes && messages_ < limits_.messages;
     if (!fits && !(offer.matched ? receive != nullptr : is_awaited_post(offer.tag))) return Room::later;
-    if (receive) receive->stage = Receive::Stage::promised;
+    if (receive) set_stage(receive, Stage::promised);
     if (!offer.matched) arriving_.insert(offer.tag);
     bytes_ += offer.bytes;
     ++messages_;
@@ -55,17 +55,9 @@ PostOffice::Room PostOffice::admit(const Message &offer, bool is_in_turn, Admiss
 /// the size.
 ReceivePtr PostOffice::receive_for(const Message &offer) {
     for (;;) {
-        const auto waiting = receives_.find(offer.tag);
-        if (waiting == receives_.end()) return nullptr;
-        const auto found = std::ranges::find_if(waiting->second, [&](const ReceivePtr &receive) {
-            return receive->stage == Receive::Stage::waiting && accepts(*receive, offer);
-        });
-        if (found == waiting->second.end()) return nullptr;
-        ReceivePtr receive = *found;
-        if (offer.bytes <= receive->capacity) return receive;
-        refuse_too_large(*receive, offer);
-        remove(receive);
-        changed_.notify_all();
+        const ReceivePtr receive = unpromised_.oldest_for(offer);
+        if (!receive || offer.bytes <= receive->capacity) return receive;
+        refuse_too_large(receive, offer);
     }
 }
 
@@ -75,8 +67,7 @@ bool PostOffice::is_awaited_post(Tag tag) const {
 
 void PostOffice::end_admission(const Message &message, const Admission &admission) {
     if (!message.matched) arriving_.erase(arriving_.find(message.tag));
-    if (admission.receive && admission.receive->stage == Receive::Stage::promised)
-        admission.receive->stage = Receive::Stage::waiting;
+    if (admission.receive && admission.receive->stage == Stage::promised) set_stage(admission.receive, Stage::waiting);
 }
 
 void PostOffice::release(const Message &offer, const Admission &admission, const Status &failure) {
@@ -88,106 +79,113 @@ void PostOffice::release(const Message &offer, const Admission &admission, const
         return;
     }
     const ReceivePtr &receive = admission.receive;
-    const bool is_recalled = std::exchange(receive->stage, Receive::Stage::waiting) == Receive::Stage::recalled;
-    if (!failure || is_recalled)
-        fail_receive(receive, failure ? wait_aborted() : failure.error());
+    if (!failure || receive->stage == Stage::recalled)
+        end_receive(receive, {}, failure ? wait_aborted() : failure.error());
     else if (has_lost_sender(*receive))
-        fail_receive(receive, sender_left());
-    match(offer.tag);
-    changed_.notify_all();
+        end_receive(receive, {}, sender_left());
+    else
+        match(receive);
 }
 
 void PostOffice::deliver(Message message, const Admission &admission) {
     const std::lock_guard lock(mutex_);
     end_admission(message, admission);
-    const Tag tag = message.tag;
-    if (admission.into) {
-        admission.receive->message = std::move(message);
-        admission.receive->stage = Receive::Stage::completed;
-        remove(admission.receive);
-    } else {
-        (message.matched ? matched_ : held_)[tag].push_back(std::move(message));
-        match(tag);
-    }
+    if (admission.into) return end_receive(admission.receive, std::move(message));
+    if (message.matched) return match(std::move(message));
+    held_[message.tag].push_back(std::move(message));
     changed_.notify_all();
 }
 
 bool PostOffice::is_recalled(const Receive &receive) const {
     const std::lock_guard lock(mutex_);
-    return receive.stage == Receive::Stage::recalled;
+    return receive.stage == Stage::recalled;
 }
 
-void PostOffice::refuse_too_large(Receive &receive, const Message &message) {
-    receive.message = without_data(message);
-    receive.failure = too_large_for(receive.capacity, message);
-    receive.stage = Receive::Stage::completed;
+bool PostOffice::has_recalled() const {
+    const std::lock_guard lock(mutex_);
+    return recalled_ != 0;
 }
 
-/// Gives each receive with this tag the oldest message of its sender.
-void PostOffice::match(Tag tag) {
-    const auto held = matched_.find(tag);
-    const auto waiting = receives_.find(tag);
-    if (held == matched_.end() || waiting == receives_.end()) return;
-    std::deque<Message> &messages = held->second;
-    std::erase_if(waiting->second, [&](const ReceivePtr &receive) {
-        if (receive->stage > Receive::Stage::promised) return false;
-        const auto found = std::ranges::find_if(messages, [&](const Message &message) { return accepts(*receive, message); });
-        if (found == messages.end()) return false;
-        if (found->bytes > receive->capacity) {
-            refuse_too_large(*receive, *found);
-            return true;
-        }
-        receive->message = std::move(*found);
-        receive->stage = Receive::Stage::completed;
-        messages.erase(found);
-        return true;
-    });
-    if (waiting->second.empty()) receives_.erase(waiting);
-    if (messages.empty()) matched_.erase(held);
+std::vector<Tag> PostOffice::take_awaited_tags() {
+    const std::lock_guard lock(mutex_);
+    return std::exchange(awaited_tags_, {});
+}
+
+/// Every change of a stage comes through here, so that the tables agree with it.
+void PostOffice::set_stage(const ReceivePtr &receive, Stage stage) {
+    if (stage <= Stage::promised)
+        open_.insert(receive);
+    else
+        open_.erase(*receive);
+    if (stage == Stage::waiting) {
+        unpromised_.insert(receive);
+        if (awaited_tags_.empty() || awaited_tags_.back() != receive->tag) awaited_tags_.push_back(receive->tag);
+    } else {
+        unpromised_.erase(*receive);
+    }
+    recalled_ += stage == Stage::recalled ? 1 : 0;
+    recalled_ -= receive->stage == Stage::recalled ? 1 : 0;
+    receive->stage = stage;
+}
+
+void PostOffice::end_receive(const ReceivePtr &receive, Message message, const Status &outcome) {
+    receive->failure = outcome;
+    receive->message = std::move(message);
+    set_stage(receive, Stage::completed);
+    changed_.notify_all();
+    if (!receive->on_end) return;
+    watched_.erase(*receive);
+    std::exchange(receive->on_end, nullptr)();
+}
+
+void PostOffice::refuse_too_large(const ReceivePtr &receive, const Message &message) {
+    end_receive(receive, without_data(message), too_large_for(receive->capacity, message));
 }
 
 /// A receive whose buffer is being written ends only with release() or deliver().
-void PostOffice::fail_receives(const std::function<bool(const Receive &)> &which, const Error &why) {
-    for (auto &[tag, receives] : receives_) {
-        std::erase_if(receives, [&](const ReceivePtr &receive) {
-            if (receive->stage > Receive::Stage::promised || !which(*receive)) return false;
-            receive->failure = why;
-            receive->stage = Receive::Stage::completed;
-            return true;
-        });
+void PostOffice::abort_receive(const ReceivePtr &receive) {
+    if (receive->stage <= Stage::promised)
+        end_receive(receive, {}, wait_aborted());
+    else
+        set_stage(receive, Stage::recalled);
+}
+
+/// Gives a complete message to the oldest receive that accepts it, or holds it.
+void PostOffice::match(Message message) {
+    while (const ReceivePtr receive = open_.oldest_for(message)) {
+        if (message.bytes <= receive->capacity) return end_receive(receive, std::move(message));
+        refuse_too_large(receive, message);
     }
-    std::erase_if(receives_, [](const auto &entry) { return entry.second.empty(); });
+    unmatched_.insert(std::move(message));
 }
 
-void PostOffice::fail_receive(const ReceivePtr &receive, const Error &why) {
-    receive->failure = why;
-    receive->stage = Receive::Stage::completed;
-    remove(receive);
+/// Gives a receive the oldest message that it accepts, or lets it wait.
+void PostOffice::match(const ReceivePtr &receive) {
+    const Message *const message = unmatched_.oldest_for(*receive);
+    if (!message)
+        set_stage(receive, Stage::waiting);
+    else if (message->bytes > receive->capacity)
+        refuse_too_large(receive, *message);
+    else
+        end_receive(receive, unmatched_.take_for(*receive));
 }
 
-void PostOffice::remove(const ReceivePtr &receive) {
-    const auto waiting = receives_.find(receive->tag);
-    waiting->second.erase(std::ranges::find(waiting->second, receive));
-    if (waiting->second.empty()) receives_.erase(waiting);
-}
-
-bool PostOffice::has_lost_sender(const Receive &receive) const {
-    return receive.from && std::ranges::find(members_, *receive.from) == members_.end();
-}
+bool PostOffice::has_lost_sender(const Receive &receive) const { return receive.from && !members_.contains(*receive.from); }
 
 void PostOffice::set_members(const std::vector<PeerId> &members) {
     const std::lock_guard lock(mutex_);
-    members_ = members;
-    fail_receives([&](const Receive &receive) { return has_lost_sender(receive); }, sender_left());
-    changed_.notify_all();
+    members_ = {members.begin(), members.end()};
+    for (const ReceivePtr &receive : open_.all()) {
+        if (has_lost_sender(*receive)) end_receive(receive, {}, sender_left());
+    }
 }
 
 void PostOffice::complete(Post &post, pcclResult_t code, const std::string &why) {
     const std::lock_guard lock(mutex_);
-    post.why = why;
-    post.code = code;
+    if (code != pcclSuccess) post.outcome = Error{code, why};
     post.completed = true;
     changed_.notify_all();
+    if (post.on_end) std::exchange(post.on_end, nullptr)();
 }
 
 void PostOffice::end(pcclResult_t code, const std::string &why) {
@@ -198,15 +196,13 @@ void PostOffice::end(pcclResult_t code, const std::string &why) {
             bytes_ -= message.bytes;
         messages_ -= messages.size();
     }
-    for (const auto &[tag, messages] : matched_) {
-        for (const auto &message : messages)
-            bytes_ -= message.bytes;
-        messages_ -= messages.size();
-    }
+    bytes_ -= unmatched_.count_bytes();
+    messages_ -= unmatched_.size();
     held_.clear();
-    matched_.clear();
+    unmatched_ = {};
     members_.clear();
-    fail_receives([](const Receive &) { return true; }, end_);
+    for (const ReceivePtr &receive : open_.all())
+        end_receive(receive, {}, end_);
     ++ends_;
     over_ = true;
     changed_.notify_all();
@@ -221,6 +217,8 @@ void PostOffice::abort() {
     const std::lock_guard lock(mutex_);
     ++aborts_;
     changed_.notify_all();
+    for (const ReceivePtr &receive : watched_.all())
+        abort_receive(receive);
 }
 
 /// False: the deadline has passed.
@@ -256,8 +254,7 @@ Status PostOffice::await(Post &post, std::optional<Time> deadline) {
         if (!wait(lock, deadline))
             return Error{pcclTimeout, "timed out: the outcome of the message to " + to_string(post.to) + " is not known yet"};
     }
-    if (post.code == pcclSuccess) return {};
-    return Error{post.code, post.why};
+    return post.outcome;
 }
 
 Status PostOffice::take(Tag tag, std::size_t capacity, std::optional<Time> deadline, Message &out) {
@@ -293,13 +290,15 @@ ReceivePtr PostOffice::receive(std::optional<PeerId> from, Tag tag, std::size_t 
     receive->from = from;
     receive->tag = tag;
     receive->capacity = capacity;
-    receives_[tag].push_back(receive);
-    match(tag);
-    if (receive->stage == Receive::Stage::completed) return receive;
-    if (over_)
-        fail_receive(receive, end_);
-    else if (has_lost_sender(*receive))
-        fail_receive(receive, {pcclRankConnectionLost, "cannot receive a message: " + to_string(*from) + " has left the run"});
+    receive->number = ++last_receive_;
+    match(receive);
+    if (receive->stage == Stage::completed) return receive;
+    if (over_) {
+        end_receive(receive, {}, end_);
+    } else if (has_lost_sender(*receive)) {
+        end_receive(receive, {},
+                    Error{pcclRankConnectionLost, "cannot receive a message: " + to_string(*from) + " has left the run"});
+    }
     return receive;
 }
 
@@ -309,15 +308,12 @@ void PostOffice::lend(Receive &receive, std::byte *buffer) {
 }
 
 Status PostOffice::await(const ReceivePtr &receive, std::optional<Time> deadline, Message &out) {
-    using Stage = Receive::Stage;
     std::unique_lock lock(mutex_);
     const std::uint64_t aborts = aborts_;
     while (receive->stage != Stage::completed) {
-        if (aborts_ != aborts && receive->stage <= Stage::promised) {
-            fail_receive(receive, wait_aborted());
-        } else if (aborts_ != aborts) {
-            receive->stage = Stage::recalled;
-            changed_.wait(lock);
+        if (aborts_ != aborts) {
+            abort_receive(receive);
+            changed_.wait(lock, [&] { return receive->stage == Stage::completed; });
         } else if (!wait(lock, deadline)) {
             return Error{pcclTimeout, "timed out: no message with tag " + std::to_string(receive->tag.value) +
                                           (receive->from ? " from " + to_string(*receive->from) : "") + " has arrived yet"};
@@ -331,13 +327,24 @@ Status PostOffice::await(const ReceivePtr &receive, std::optional<Time> deadline
     return receive->failure;
 }
 
-void PostOffice::withdraw(const ReceivePtr &receive) {
+bool PostOffice::withdraw(const ReceivePtr &receive) {
     const std::lock_guard lock(mutex_);
-    if (receive->stage != Receive::Stage::completed) return fail_receive(receive, {pcclTimeout, "the receive was withdrawn"});
-    if (!receive->failure) return;
-    matched_[receive->tag].push_front(std::move(receive->message));
-    match(receive->tag);
-    changed_.notify_all();
+    if (receive->stage == Stage::completed) return false;
+    end_receive(receive, {}, Error{pcclTimeout, "the receive was withdrawn"});
+    return true;
+}
+
+void PostOffice::watch(Post &post, std::function<void()> on_end) {
+    const std::lock_guard lock(mutex_);
+    if (post.completed) return on_end();
+    post.on_end = std::move(on_end);
+}
+
+void PostOffice::watch(const ReceivePtr &receive, std::function<void()> on_end) {
+    const std::lock_guard lock(mutex_);
+    if (receive->stage == Stage::completed) return on_end();
+    watched_.insert(receive);
+    receive->on_end = std::move(on_end);
 }
 
 }  // namespace pccl::peer

@@ -6,6 +6,9 @@
 //
 // A message is admitted before it is received. The limits apply to messages that nobody awaits, held or in flight. A caller that
 // waits gets its message whatever the mailbox holds, and a large one goes straight into a buffer that the caller has lent.
+//
+// A receive from any sender is matched only with a complete message. If it were bound to a message that then does not arrive,
+// it could take a message of another sender whose earlier one is in a later receive.
 #pragma once
 
 #include <condition_variable>
@@ -21,66 +24,10 @@
 #include <string>
 #include <vector>
 
-#include "base/ids.h"
-#include "base/result.h"
-#include "base/time.h"
-#include "peer/memory/packed.h"
+#include "peer/transfer/match_tables.h"
+#include "peer/transfer/message.h"
 
 namespace pccl::peer {
-
-/// A caller's message to another peer. The library reads `data` until the post is completed.
-struct Post {
-    PeerId to;
-    Tag tag;
-    const std::byte *data = nullptr;
-    std::size_t bytes = 0;
-    std::optional<Time> deadline;  ///< when the message is withdrawn
-    bool matched = false;          ///< for a Receive, not for the mailbox
-    Buffer copy;                   ///< holds `data` if the caller's message is in the memory of a device
-    std::uint64_t number = 0;      ///< counts the messages to that peer; I/O thread only
-    /// Its receiver is gone, and has confirmed neither this message nor an earlier one with its tag. Set before it is completed.
-    bool is_doubtful = false;
-    std::string spoiled;  ///< the error text if the program has changed `data` while it was sent; I/O thread only
-
-private:
-    friend class PostOffice;
-    bool completed = false;
-    pcclResult_t code = pcclSuccess;
-    std::string why;
-};
-using PostPtr = std::shared_ptr<Post>;
-
-/// A received message.
-struct Message {
-    PeerId from;
-    Tag tag;
-    std::uint64_t number = 0;
-    Buffer data;  ///< null if the message is in the buffer of its receive
-    std::size_t bytes = 0;
-    bool matched = false;  ///< for a Receive, not for the mailbox
-};
-
-/// A caller's wish for the next matched message with a tag.
-struct Receive {
-    std::optional<PeerId> from;  ///< nullopt: from any peer
-    Tag tag;
-    std::size_t capacity = 0;
-
-private:
-    friend class PostOffice;
-    enum class Stage {
-        waiting,
-        promised,  ///< a message for it is arriving in the library's memory. It can still take another one
-        filling,   ///< the I/O thread writes a message into `lent`
-        recalled,  ///< its caller has aborted, and waits until the I/O thread has stopped that
-        completed,
-    };
-    Stage stage = Stage::waiting;
-    std::byte *lent = nullptr;
-    Message message;
-    Status failure;
-};
-using ReceivePtr = std::shared_ptr<Receive>;
 
 class PostOffice {
 public:
@@ -108,6 +55,9 @@ public:
     void deliver(Message message, const Admission &admission);
     /// True if the I/O thread must release the buffer of this receive.
     bool is_recalled(const Receive &receive) const;
+    bool has_recalled() const;
+    /// Returns the tags of the receives that have begun to wait for a message since the last call.
+    std::vector<Tag> take_awaited_tags();
     /// The members of the group from now on. Receives from other peers fail, unless their message has arrived.
     void set_members(const std::vector<PeerId> &members);
     void complete(Post &post, pcclResult_t code, const std::string &why);
@@ -133,31 +83,48 @@ public:
     /// Waits for the message of a receive. Every outcome except pcclTimeout is final. A message larger than its capacity waits
     /// for the next receive: the result is pcclInvalidArgument, and `out` describes the message without its data.
     Status await(const ReceivePtr &receive, std::optional<Time> deadline, Message &out);
-    /// The caller of a receive without a lent buffer no longer waits. A message that it was given waits for the next receive.
-    void withdraw(const ReceivePtr &receive);
+    /// The caller of a receive without a lent buffer no longer waits. False: it is too late, and await() has the outcome.
+    bool withdraw(const ReceivePtr &receive);
+
+    /// Calls `on_end` once, as soon as await() has a final outcome. It runs with a lock held, so it must not call this object.
+    void watch(Post &post, std::function<void()> on_end);
+    /// A receive that is watched counts as awaited, so abort() ends it.
+    void watch(const ReceivePtr &receive, std::function<void()> on_end);
 
 private:
+    using Stage = Receive::Stage;
+
     ReceivePtr receive_for(const Message &offer);
     bool is_awaited_post(Tag tag) const;
     void end_admission(const Message &message, const Admission &admission);
-    static void refuse_too_large(Receive &receive, const Message &message);
-    void fail_receives(const std::function<bool(const Receive &)> &which, const Error &why);
-    void fail_receive(const ReceivePtr &receive, const Error &why);
-    void remove(const ReceivePtr &receive);
+    void set_stage(const ReceivePtr &receive, Stage stage);
+    void end_receive(const ReceivePtr &receive, Message message, const Status &outcome = {});
+    void refuse_too_large(const ReceivePtr &receive, const Message &message);
+    void abort_receive(const ReceivePtr &receive);
     bool has_lost_sender(const Receive &receive) const;
-    void match(Tag tag);
+    void match(Message message);
+    void match(const ReceivePtr &receive);
     bool wait(std::unique_lock<std::mutex> &lock, std::optional<Time> deadline);
 
     mutable std::mutex mutex_;
     std::condition_variable changed_;
     Limits limits_;
-    std::uint64_t bytes_ = 0, messages_ = 0;          ///< held or reserved; awaited messages can exceed the limits
-    std::map<Tag, std::deque<Message>> held_;         ///< in the mailbox
-    std::multiset<Tag> arriving_;                     ///< admitted to the mailbox
-    std::multiset<Tag> takers_;                       ///< that wait in take()
-    std::map<Tag, std::deque<Message>> matched_;      ///< without a receive
-    std::map<Tag, std::deque<ReceivePtr>> receives_;  ///< that are not completed
-    std::vector<PeerId> members_;
+    std::uint64_t bytes_ = 0, messages_ = 0;   ///< held or reserved; awaited messages can exceed the limits
+    std::map<Tag, std::deque<Message>> held_;  ///< in the mailbox
+    std::multiset<Tag> arriving_;              ///< admitted to the mailbox
+    std::multiset<Tag> takers_;                ///< that wait in take()
+    /// No receive of `open_` accepts a message of `unmatched_`.
+    MessageTable unmatched_;
+    /// Has the receives that are waiting or promised.
+    ReceiveTable open_;
+    /// Has the receives that are waiting.
+    ReceiveTable unpromised_;
+    /// Has the receives that are watched and not completed.
+    ReceiveTable watched_;
+    std::vector<Tag> awaited_tags_;
+    std::uint64_t last_receive_ = 0;
+    std::size_t recalled_ = 0;
+    std::set<PeerId> members_;
     std::uint64_t aborts_ = 0, ends_ = 0;
     bool over_ = true;  ///< there is no membership
     Error end_{pcclInvalidUsage, "not connected: call pcclConnect first"};

@@ -45,6 +45,21 @@ def test_message_arrives_as_it_was_sent(pair, data):
     assert message.data == wanted
 
 
+def test_failure_of_a_dropped_send_fails_the_next_one(pair):
+    a, b = pair
+    b.set_mailbox(1000, 1)
+    a.send(b.peer_id(), b"first")
+    a.send_async(b.peer_id(), b"overdue", timeout=0)
+    # Each further call collects the outcomes of dropped handles, and this one fails in the same tick or later.
+    assert not a.post(b.peer_id(), b"", timeout=0).wait()
+    assert not a.post(b.peer_id(), b"", timeout=0).wait()
+    assert b.recv().data == b"first"
+    with pytest.raises(pccl.PCCLError, match="an earlier one with its tag has failed"):
+        a.send(b.peer_id(), b"behind the gap")
+    a.send(b.peer_id(), b"again")
+    assert b.recv().data == b"again"
+
+
 def test_messages_of_a_tag_arrive_in_order(pair):
     a, b = pair
     sizes = [1, 70_000, 0, 3_000_000, 5]
