@@ -1,5 +1,6 @@
 """The master of a job lives as long as its job, and a failed broadcast changes nothing."""
 
+import datetime
 import os
 import pathlib
 import signal
@@ -94,11 +95,69 @@ def _send_to_a_stopped_rank(rank, store):
         signal.pause()
     os.kill(pid := int(store.get("pid")), signal.SIGSTOP)
     until(lambda: pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "T")
-    sends = [dist.isend(torch.ones(256), 1) for _ in range(50)]
+    sends = [dist.isend(torch.ones(256), 1, tag=number // 2) for number in range(50)]
     os.kill(pid, signal.SIGKILL)
-    for send in sends[1:]:
+    for send in sends:
         with pytest.raises(dist.DistBackendError):
             send.wait()
+
+
+def test_timeout_of_a_send_belongs_to_its_wait():
+    assert in_processes(2, _send_more_than_the_receiver_holds) == [0, 0]
+
+
+def _send_more_than_the_receiver_holds(rank, store):
+    group = dist.new_group(timeout=datetime.timedelta(seconds=60))
+    count = 4100
+    if rank == 1:
+        group._get_backend(torch.device("cpu")).options._timeout = datetime.timedelta(milliseconds=100)
+        sends = [dist.isend(torch.tensor([number]), 0, group) for number in range(count)]
+        with pytest.raises(dist.DistBackendError, match="Timed out"):
+            sends[-1].wait()
+        store.set("timed out", "")
+        assert all(send.wait(datetime.timedelta(seconds=60)) for send in sends)
+        return
+    store.wait(["timed out"])
+    for number in range(count):
+        dist.recv(received := torch.tensor([-1]), 1, group)
+        assert received == number
+    dist.destroy_process_group()
+
+
+def test_polled_receives_end_with_their_message_or_an_abort():
+    assert in_processes(2, _poll_receives) == [0, 0]
+
+
+def _poll_receives(rank, store):
+    if rank == 1:
+        store.wait(["polled"])
+        dist.send(torch.ones(1), 0, tag=99)
+        store.wait(["aborted"])
+        return
+    receives = [dist.irecv(torch.zeros(1), 1, tag=tag) for tag in range(100)]
+    assert not any(receive.is_completed() for receive in receives)
+    store.set("polled", "")
+    until(receives.pop().is_completed)
+    receives[0].abort()
+    for receive in receives:
+        with pytest.raises(dist.DistBackendError, match="pcclAbort"):
+            receive.wait()
+    store.set("aborted", "")
+
+
+def test_fork_of_the_first_rank_does_not_keep_the_master():
+    source = """
+import os, sys
+from pccl import _group_masters
+_group_masters.host_master()
+if os.fork():
+    print(_group_masters._started[0][1].pid, flush=True)
+    os._exit(0)
+sys.stdin.read()
+"""
+    with subprocess.Popen([sys.executable, "-c", source], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as starter:
+        master = int(starter.stdout.readline())
+        until(lambda: not is_running(master))
 
 
 def test_sends_to_a_rank_that_has_left_in_order_succeed():

@@ -22,13 +22,13 @@ Backend::WorkPtr Backend::send(Tensors &tensors, int to, int tag) {
         const at::Tensor from = call.source(tensor);
         await_stream(from);
         call.operation.awaited = call.group()->name_of(to);
-        const Deadline deadline(call.operation.timeout);
         pcclPostOp_t post{};
         call.group()->check(pcclSendAsync(call.group()->comm(), &call.group()->id_of(to), static_cast<std::uint64_t>(tag),
-                                          call.read(from), from.nbytes(), deadline.left_ms(), &post),
+                                          call.read(from), from.nbytes(), PCCL_FOREVER, &post),
                             "send");
+        call.operation.watch = [post](auto ended, void *context) { return pcclWatchPost(&post, ended, context); };
         call.operation.waits.push_back([group = call.group().get(), post](const Deadline &until) {
-            const pcclResult_t result = pcclAwaitPost(&post, until.left_ms());
+            const pcclResult_t result = pcclCollectPost(&post, until.left_ms());
             if (result == pcclTimeout) return false;
             group->check(result, "send");
             return true;
@@ -62,7 +62,9 @@ Backend::WorkPtr Backend::receive(Tensors &tensors, std::optional<int> from, int
             return true;
         };
         try {  // from the first wait on, a message goes straight into the tensor
-            if (!wait(Deadline(Milliseconds(0)))) call.operation.waits.push_back(wait);
+            if (wait(Deadline(Milliseconds(0)))) return;
+            call.operation.waits.push_back(wait);
+            call.operation.watch = [receive](auto ended, void *context) { return pcclWatchRecv(&receive, ended, context); };
         } catch (...) {
             call.operation.waits.push_back(
                 [failure = std::current_exception()](const Deadline &) -> bool { std::rethrow_exception(failure); });

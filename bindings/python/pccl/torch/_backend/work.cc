@@ -8,9 +8,6 @@ namespace pccl_torch {
 
 namespace {
 
-/// How long the thread of messages waits for one of them before it looks at the next.
-constexpr Milliseconds kLook{2};
-
 /// The operations whose callbacks this thread runs, the innermost last.
 thread_local std::vector<const Operation *> calling;
 
@@ -43,16 +40,6 @@ void Operation::use(const std::vector<at::Tensor> &inputs, const std::vector<at:
     };
     note(outputs, writes_);
     note(inputs, reads_);
-}
-
-bool Operation::conflicts_with(const Operation &other) const {
-    const auto meet = [](const auto &these, const auto &those) {
-        for (const Span &one : these) {
-            if (std::ranges::any_of(those, [&](const Span &span) { return span.overlaps(one); })) return true;
-        }
-        return false;
-    };
-    return meet(writes_, other.writes_) || meet(writes_, other.reads_) || meet(reads_, other.writes_);
 }
 
 bool Operation::has_callbacks() const {
@@ -158,6 +145,7 @@ std::exception_ptr Operation::failure() const {
 
 c10::intrusive_ptr<c10::ivalue::Future> Operation::future() {
     bool over = false;
+    if (order) order->note_future(*this);
     auto modes = std::make_unique<at::ThreadLocalState>();
     {
         const std::lock_guard lock(mutex_);
@@ -182,43 +170,63 @@ const Operation *Order::calling_back() const {
 
 bool Order::submit(const OperationPtr &operation) {
     Lock lock(mutex_);
-    if (const Operation *const caller = calling_back()) {
-        operation->place_ = (caller->fence_ != 0 ? caller->fence_ : next_place_) - 1;
-        const auto behind = std::ranges::find_if(pending_, [&](const auto &other) { return other->place_ > operation->place_; });
-        pending_.insert(behind, operation);
+    const Operation *const caller = calling_back();
+    if (!caller) set_fences(lock);
+    const std::uint64_t call = !caller ? next_place_++ : (caller->fence_ != 0 ? caller->fence_ : next_place_) - 1;
+    operation->place_ = {call, ++submitted_};
+    pending_.emplace(operation->place_, operation);
+    unlaunched_.emplace(operation->place_, operation.get());
+    if (caller) {
         lock.unlock();
         release(operation);
         return true;
     }
-    set_fences(lock);
-    operation->place_ = next_place_++;
-    pending_.push_back(operation);
     if (obstacle(*operation, false)) return false;
     start(*operation, lock);
     return true;
 }
 
-/// The next call of the program comes after all callbacks that exist now.
-void Order::set_fences(Lock &lock) {
-    // A future that is being completed can have got its first callback just before, and no longer shows it.
-    changed_.wait(lock, [&] {
-        return std::ranges::none_of(pending_, [](auto &one) { return one->stage_ == Stage::completing && !one->had_callbacks_; });
-    });
-    for (const OperationPtr &other : pending_) {
-        if (other->fence_ == 0 && (other->had_callbacks_ || other->has_callbacks())) other->fence_ = next_place_;
-    }
+void Order::note_future(Operation &operation) {
+    const Lock lock(mutex_);
+    if (operation.stage_ != Stage::retired && operation.fence_ == 0) unfenced_.emplace(operation.place_, &operation);
 }
 
-OperationPtr Order::obstacle(const Operation &operation, bool forced) const {
-    bool earlier = true;
-    for (const OperationPtr &other : pending_) {
-        if (other.get() == &operation) {
-            earlier = false;
-        } else if (!forced || std::ranges::find(calling, other.get()) == calling.end()) {
-            if (earlier && (other->stage_ < Stage::launched || operation.barrier)) return other;
-            if (other->fence_ != 0 && other->fence_ <= operation.place_) return other;
-            if (other->stage_ == Stage::launched && operation.conflicts_with(*other)) return other;
-        }
+/// The next call of the program comes after all callbacks that exist now. A future does not report a new callback, so this looks
+/// at each pending future that had none.
+void Order::set_fences(Lock &lock) {
+    // A future that is being completed can have got its first callback just before, and no longer shows it.
+    changed_.wait(lock, [&] { return completing_without_callbacks_ == 0; });
+    std::erase_if(unfenced_, [&](const auto &entry) {
+        Operation &other = *entry.second;
+        if (!other.had_callbacks_ && !other.has_callbacks()) return false;
+        other.fence_ = next_place_;
+        fenced_.emplace(std::pair(other.fence_, other.place_), &other);
+        return true;
+    });
+}
+
+Operation *Order::obstacle(const Operation &operation, bool forced) const {
+    const auto counts = [&](const Operation *other) {
+        return other != &operation && (!forced || std::ranges::find(calling, other) == calling.end());
+    };
+    for (auto next = pending_.begin(); operation.barrier && next->first < operation.place_; ++next) {
+        if (counts(next->second.get())) return next->second.get();
+    }
+    for (auto next = fenced_.begin(); next != fenced_.end() && next->first.first <= operation.place_.first; ++next) {
+        if (counts(next->second)) return next->second;
+    }
+    if (const auto &[place, oldest] = *unlaunched_.begin(); place < operation.place_) return oldest;
+    return conflict(operation);
+}
+
+/// Returns a launched operation that writes memory which this one uses, or that reads memory which this one writes; or null.
+Operation *Order::conflict(const Operation &operation) const {
+    for (const Span &span : operation.writes_) {
+        if (Operation *const writer = writes_.find(span)) return writer;
+        if (Operation *const reader = reads_.find(span)) return reader;
+    }
+    for (const Span &span : operation.reads_) {
+        if (Operation *const writer = writes_.find(span)) return writer;
     }
     return nullptr;
 }
@@ -229,6 +237,11 @@ void Order::start(Operation &operation, Lock &lock) {
     operation.start();
     lock.lock();
     operation.stage_ = Stage::launched;
+    unlaunched_.erase(operation.place_);
+    for (const Span &span : operation.reads_)
+        reads_.insert(span, &operation);
+    for (const Span &span : operation.writes_)
+        writes_.insert(span, &operation);
     changed_.notify_all();
 }
 
@@ -238,8 +251,9 @@ void Order::release(const OperationPtr &operation) {
         Lock lock(mutex_);
         changed_.wait(lock, [&] { return operation->stage_ != Stage::launching; });
         if (operation->stage_ != Stage::held) return;
-        other = obstacle(*operation, true);
-        if (!other) return start(*operation, lock);
+        Operation *const awaited = obstacle(*operation, true);
+        if (!awaited) return start(*operation, lock);
+        other = awaited->shared_from_this();
         const Stage seen = other->stage_;
         lock.unlock();
         if (seen < Stage::launched)
@@ -265,6 +279,11 @@ void Order::retire(Operation &operation, const std::function<void()> &complete) 
     Lock lock(mutex_);
     operation.had_callbacks_ = operation.has_callbacks();
     operation.stage_ = Stage::completing;
+    completing_without_callbacks_ += operation.had_callbacks_ ? 0 : 1;
+    for (const Span &span : operation.reads_)
+        reads_.erase(span, &operation);
+    for (const Span &span : operation.writes_)
+        writes_.erase(span, &operation);
     changed_.notify_all();
     lock.unlock();
     calling.push_back(&operation);
@@ -276,34 +295,57 @@ void Order::retire(Operation &operation, const std::function<void()> &complete) 
     calling.pop_back();
     lock.lock();
     operation.stage_ = Stage::retired;
-    pending_.erase(std::ranges::find(pending_, &operation, &OperationPtr::get));
+    completing_without_callbacks_ -= operation.had_callbacks_ ? 0 : 1;
+    unfenced_.erase(operation.place_);
+    fenced_.erase({operation.fence_, operation.place_});
+    pending_.erase(Place(operation.place_));
     changed_.notify_all();
-    for (;;) {  // the held operations that are free now run at the same time
-        const auto next = std::ranges::find_if(pending_, [](const auto &one) { return one->stage_ == Stage::held; });
-        if (next == pending_.end() || obstacle(**next, false)) return;
-        start(**next, lock);
+    while (!unlaunched_.empty()) {  // the held operations that are free now run at the same time
+        Operation &next = *unlaunched_.begin()->second;
+        if (next.stage_ != Stage::held || obstacle(next, false)) return;
+        start(next, lock);
     }
 }
 
 // ------------------------------------------------------------------------------------------------------------------ Finisher --
 
 void Finisher::add(OperationPtr operation) {
+    if (operation->message) return add_message(operation);
     const std::lock_guard lock(mutex_);
-    if (operation->message) {
-        messages_.push_back(std::move(operation));
-        if (!message_thread_.joinable()) message_thread_ = std::thread([this] { finish_messages(); });
-    } else {
-        collectives_.push_back(std::move(operation));
-        if (!collective_thread_.joinable()) collective_thread_ = std::thread([this] { finish_collectives(); });
-    }
+    collectives_.push_back(std::move(operation));
+    if (!collective_thread_.joinable()) collective_thread_ = std::thread([this] { finish_collectives(); });
     changed_.notify_all();
+}
+
+void Finisher::add_message(const OperationPtr &operation) {
+    struct Watch {
+        std::shared_ptr<Messages> messages;
+        /// The library's thread must not free the operation, whose tensors can need the GIL.
+        std::weak_ptr<Operation> operation;
+    };
+    const auto on_end = [](void *context) {
+        const std::unique_ptr<Watch> watch(static_cast<Watch *>(context));
+        const std::lock_guard lock(watch->messages->mutex);
+        if (watch->messages->is_over) return;
+        watch->messages->ended.push_back(watch->operation.lock());
+        watch->messages->changed.notify_all();
+    };
+    {
+        const std::lock_guard lock(messages_->mutex);
+        messages_->open.insert(operation);
+        if (!message_thread_.joinable()) message_thread_ = std::thread(&Finisher::finish_messages, messages_);
+    }
+    auto *const watch = new Watch{messages_, operation};
+    if (!operation->watch || operation->watch(on_end, watch) != pcclSuccess) on_end(watch);
 }
 
 Finisher::~Finisher() {
     {
-        const std::lock_guard lock(mutex_);
+        const std::scoped_lock lock(mutex_, messages_->mutex);
         over_ = true;
+        messages_->is_over = true;
         changed_.notify_all();
+        messages_->changed.notify_all();
     }
     for (std::thread *const thread : {&collective_thread_, &message_thread_}) {
         if (!thread->joinable()) continue;
@@ -328,23 +370,21 @@ void Finisher::finish_collectives() {
     }
 }
 
-void Finisher::finish_messages() {
-    for (;;) {
-        std::list<OperationPtr> now;
+void Finisher::finish_messages(const std::shared_ptr<Messages> &messages) {
+    for (bool is_over = false; !is_over;) {
+        std::vector<OperationPtr> due;
         {
-            std::unique_lock lock(mutex_);
-            changed_.wait(lock, [&] { return over_ || !messages_.empty(); });
-            if (messages_.empty()) return;
-            now.swap(messages_);
+            std::unique_lock lock(messages->mutex);
+            messages->changed.wait(lock, [&] { return messages->is_over || !messages->ended.empty(); });
+            due.swap(messages->ended);
+            is_over = messages->is_over;
+            if (is_over) due.assign(messages->open.begin(), messages->open.end());
+            for (const OperationPtr &operation : due)
+                messages->open.erase(operation);
         }
-        now.remove_if([](const OperationPtr &operation) { return operation->finish(Deadline(kLook)); });
-        const std::lock_guard lock(mutex_);
-        if (over_) {  // nobody waits for them
-            for (const OperationPtr &operation : now)
-                operation->give_up();
-            now.clear();
+        for (const OperationPtr &operation : due) {
+            if (!operation->finish(Deadline(Milliseconds(0)))) operation->give_up();
         }
-        messages_.splice(messages_.begin(), now);
     }
 }
 

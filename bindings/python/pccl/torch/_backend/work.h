@@ -9,10 +9,11 @@
 #include <condition_variable>
 #include <deque>
 #include <functional>
-#include <list>
+#include <map>
 #include <memory>
 #include <mutex>
 #include <optional>
+#include <set>
 #include <thread>
 #include <vector>
 
@@ -22,13 +23,14 @@
 
 #include "elements.h"
 #include "group.h"
+#include "span_index.h"
 
 namespace pccl_torch {
 
 class Order;
 
 /// Keeps its tensors and its group until it has ended.
-class Operation {
+class Operation : public std::enable_shared_from_this<Operation> {
 public:
     /// Waits for one call of the library, and throws if it has failed. False: a message that has not arrived at the deadline,
     /// which can be awaited again.
@@ -39,6 +41,8 @@ public:
     std::vector<at::Tensor> results;
     std::function<void()> launch;  ///< reads the inputs, and starts the library's calls
     std::vector<Wait> waits;
+    /// Makes the library call `ended` once the message has its outcome. It is empty if the message had one at its launch.
+    std::function<pcclResult_t(void (*ended)(void *), void *context)> watch;
     std::function<void()> after;  ///< copies results to where the program wants them
     std::function<void()> on_end;
     std::string name;                         ///< for error texts
@@ -74,8 +78,6 @@ private:
 
     void end(std::exception_ptr failure);
     bool has_callbacks() const;
-    /// True if one of the two writes memory that the other one uses.
-    bool conflicts_with(const Operation &other) const;
 
     c10::SmallVector<Span, 2> reads_, writes_;
     std::optional<c10::Stream> stream_;  ///< of the caller; none for host memory
@@ -83,7 +85,8 @@ private:
 
     // The mutex of the Order guards these four.
     Stage stage_ = Stage::held;
-    std::uint64_t place_ = 0;
+    /// The number of the program's call that it belongs to, and the count of all operations before it.
+    std::pair<std::uint64_t, std::uint64_t> place_;
     std::uint64_t fence_ = 0;  ///< the place of the first call that was made after the future got a callback; 0: none
     bool had_callbacks_ = false;
 
@@ -111,6 +114,8 @@ public:
     /// Starts and finishes the operation, unless another thread finishes it.
     void settle(const OperationPtr &operation);
     bool is_held(const Operation &operation);
+    /// The operation has got a future, to which the program can add callbacks.
+    void note_future(Operation &operation);
     /// The operation no longer uses its tensors. `complete` completes its future, which runs the callbacks.
     void retire(Operation &operation, const std::function<void()> &complete);
     /// The operation of this group whose callback the calling thread runs; null: none.
@@ -122,13 +127,28 @@ private:
 
     void set_fences(Lock &lock);
     /// An operation that this one must wait for; null: none. `forced`: except those whose callbacks this thread runs.
-    OperationPtr obstacle(const Operation &operation, bool forced) const;
+    Operation *obstacle(const Operation &operation, bool forced) const;
+    Operation *conflict(const Operation &operation) const;
     void start(Operation &operation, Lock &lock);
 
     std::mutex mutex_;
     std::condition_variable changed_;
-    std::deque<OperationPtr> pending_;  ///< by place
+    using Place = decltype(Operation::place_);
+    /// Has the operations that have not retired. The other tables have parts of them.
+    std::map<Place, OperationPtr> pending_;
+    /// Has those that are held or launching.
+    std::map<Place, Operation *> unlaunched_;
+    /// Has those with a future and without a fence.
+    std::map<Place, Operation *> unfenced_;
+    /// Has those with a fence, by that fence.
+    std::map<std::pair<std::uint64_t, Place>, Operation *> fenced_;
+    /// These two have the memory of the launched operations.
+    SpanIndex<Operation> reads_;
+    SpanIndex<Operation> writes_;
+    /// Counts the operations that are completing, and had no callbacks when that began.
+    std::size_t completing_without_callbacks_ = 0;
     std::uint64_t next_place_ = 1;
+    std::uint64_t submitted_ = 0;
 };
 
 /// Two threads that finish operations nobody waits for: collectives in their order, and messages in any.
@@ -141,13 +161,24 @@ public:
     void add(OperationPtr operation);
 
 private:
+    /// The thread of messages and the library's calls of `Operation::watch` share this, and both can outlive the Finisher.
+    struct Messages {
+        std::mutex mutex;
+        std::condition_variable changed;
+        std::set<OperationPtr> open;
+        /// Has the open messages that have their outcome.
+        std::vector<OperationPtr> ended;
+        bool is_over = false;
+    };
+
+    void add_message(const OperationPtr &operation);
     void finish_collectives();
-    void finish_messages();
+    static void finish_messages(const std::shared_ptr<Messages> &messages);
 
     std::mutex mutex_;
     std::condition_variable changed_;
     std::deque<OperationPtr> collectives_;
-    std::list<OperationPtr> messages_;
+    const std::shared_ptr<Messages> messages_ = std::make_shared<Messages>();
     std::thread collective_thread_, message_thread_;
     bool over_ = false;
 };
