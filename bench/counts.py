@@ -3,88 +3,71 @@
 
   PYTHONPATH=build/python build/venv/bin/python bench/counts.py [NAME ...]
 
-Each measurement is a new process, which holds the master and two peers. Heartbeats are a second apart.
+count_work.py has the names. Each measurement has a new master, and two new processes as peers. Heartbeats are a second apart.
 """
 
 from __future__ import annotations
 
-import contextlib
+import gc
 import multiprocessing
 import resource
 import statistics
 import sys
+import tempfile
 import time
-from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from typing import NamedTuple
 
-import numpy as np
+from count_work import COUNTS
 
 import pccl
 
-ROUNDS, PEERS = 3, 2
-Work = Callable[[int, pccl.Communicator, int], None]  # the rank, its communicator, the count
+ROUNDS = 3
+PROCESSES = multiprocessing.get_context("forkserver")
 
 
-def tensors(rank: int, comm: pccl.Communicator, count: int) -> None:
-    state = pccl.SharedState([pccl.TensorInfo(row, f"t{i}") for i, row in enumerate(np.full((count, 16), rank, np.float32))])
-    comm.sync_shared_state(state)
+class Cost(NamedTuple):
+    processor_s: float
+    megabytes: float
+    silence_s: float = 0.0
 
 
-def operations(rank: int, comm: pccl.Communicator, count: int) -> None:
-    """All are open at the first peer before the second one begins."""
-    rows = np.ones((count - 1, 16), np.float32)
-    if rank == 1:
-        comm.barrier(count)
-    handles = [comm.all_reduce_async(row, row, op="SUM", tag=tag) for tag, row in enumerate(rows)]
-    if rank == 0:
-        comm.barrier(count)
-    assert all(handle.wait()[0] for handle in handles)
+def peer(name: str, count: int, master: str, rank: int, folder: str) -> Cost:
+    # A collection walks all objects of PyTorch, and only the larger count would cause one.
+    gc.disable()
+    with COUNTS[name].interface(master, rank, folder) as comm:
+        began = time.process_time()
+        memory = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+        COUNTS[name].work(comm, rank, count)
+        return Cost(time.process_time() - began, (resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - memory) / 1e3)
 
 
-def tags(rank: int, comm: pccl.Communicator, count: int) -> None:
-    for tag in range(count):
-        comm.barrier(tag)
-
-
-COUNTS: dict[str, tuple[Work, int]] = {
-    "tensors": (tensors, 65536),
-    "operations": (operations, 65536),
-    "tags": (tags, 262144),
-}
-
-
-def measure(name: str, count: int) -> tuple[float, float, float]:
-    """Seconds of the processor, megabytes, and the longest silence in seconds."""
-
-    def peer(rank: int) -> None:
-        comm = stack.enter_context(pccl.Communicator(master.join_string))
-        comm.connect()
-        while comm.get_attribute(pccl.Attribute.GLOBAL_WORLD_SIZE) < PEERS:
-            time.sleep(0.5)
-            comm.update_topology()
-        COUNTS[name][0](rank, comm, count)
-
-    with pccl.MasterNode("127.0.0.1:0") as master, contextlib.ExitStack() as stack, ThreadPoolExecutor(PEERS) as pool:
+def measure(name: str, count: int) -> Cost:
+    """The processor time and the memory are the sums of the two peers."""
+    with pccl.MasterNode("127.0.0.1:0") as master, tempfile.TemporaryDirectory() as folder, PROCESSES.Pool(2) as pool:
         master.run()
-        began, memory, silence = time.process_time(), resource.getrusage(resource.RUSAGE_SELF).ru_maxrss, 0.0
-        running = [pool.submit(peer, rank) for rank in range(PEERS)]
-        while not all(each.done() for each in running):
-            time.sleep(0.25)
-            silence = max([silence, *(member["silent_s"] for member in master.status()["members"])])
-        for each in running:
-            each.result()
-        return time.process_time() - began, (resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - memory) / 1e3, silence
+        running = pool.starmap_async(peer, [(name, count, master.join_string, rank, folder) for rank in range(2)], chunksize=1)
+        silence_s = 0.0
+        while not running.ready():
+            running.wait(0.25)
+            silence_s = max([silence_s, *(member["silent_s"] for member in master.status()["members"])])
+        costs = running.get()
+        return Cost(sum(cost.processor_s for cost in costs), sum(cost.megabytes for cost in costs), silence_s)
+
+
+def medians(costs: list[Cost]) -> Cost:
+    return Cost(*map(statistics.median, zip(*costs, strict=True)))
 
 
 def main() -> None:
-    print("| count | from | to | processor time | times | memory | times | longest silence |\n|---" + "|---:" * 7 + "|")
+    PROCESSES.set_forkserver_preload(["__main__"])
+    print("| work | count | processor time | times that of a tenth | memory | longest silence |\n|---" + "|---:" * 5 + "|")
     for name in sys.argv[1:] or COUNTS:
-        sizes = [COUNTS[name][1] // 10, COUNTS[name][1]]
-        with multiprocessing.get_context("spawn").Pool(1, maxtasksperchild=1) as pool:
-            runs = [[pool.apply(measure, (name, size)) for size in sizes] for _ in range(ROUNDS)]
-        few, many = ([statistics.median(run[size][i] for run in runs) for i in range(2)] for size in range(2))
-        cells = f"{many[0]:.1f} s | {many[0] / few[0]:.1f} | {many[1]:.0f} MB | {many[1] / few[1]:.1f}"
-        print(f"| {name} | {sizes[0]} | {sizes[1]} | {cells} | {max(run[1][2] for run in runs):.1f} s |", flush=True)
+        most = COUNTS[name].most
+        rounds = [(measure(name, most // 10), measure(name, most)) for _ in range(ROUNDS)]
+        few = medians([costs[0] for costs in rounds])
+        many = medians([costs[1] for costs in rounds])
+        cells = f"{many.processor_s:.1f} s | {many.processor_s / few.processor_s:.1f} | {many.megabytes:.0f} MB"
+        print(f"| {name} | {most} | {cells} | {max(costs[1].silence_s for costs in rounds):.1f} s |", flush=True)
 
 
 if __name__ == "__main__":

@@ -10,7 +10,6 @@ pcclRecvAsync through ctypes. PCCL encrypts, and Gloo does not.
 from __future__ import annotations
 
 import argparse
-import ctypes
 import functools
 import os
 import pathlib
@@ -20,58 +19,14 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+from c_interface import CInterface
+
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT / "tests" / "netlab"))
 import lab  # type: ignore[import-not-found]  # noqa: E402
 
-FOREVER = ctypes.c_uint32(2**32 - 1)
-ID_BYTES = 16
-"""The size of pcclPeerId_t."""
 WARM_TURNS = 2
 TURNS = 5
-
-
-class CInterface:
-    """A communicator of libpccl with two members."""
-
-    def __init__(self) -> None:
-        self.library = ctypes.CDLL(str(ROOT / "build/lib/libpccl.so"))
-        self.library.pcclGetLastError.restype = ctypes.c_char_p
-        self.comm = ctypes.c_void_p()
-        config = ctypes.create_string_buffer(4096)
-        self.call("pcclInit")
-        self.call("pcclCommConfigInit", config)
-        master = f"{os.environ['MASTER_ADDRESS']}:{lab.MASTER_PORT}".encode()
-        ctypes.c_char_p.from_buffer(config, ctypes.sizeof(ctypes.c_size_t)).value = master  # the field master_address
-        self.call("pcclCreateCommunicatorWithConfig", config, ctypes.byref(self.comm))
-        self.call("pcclConnect", self.comm)
-        own = ctypes.create_string_buffer(64)
-        members = ctypes.create_string_buffer(128)
-        count = ctypes.c_size_t()
-        while self.call("pcclGetMembers", self.comm, members, ctypes.c_size_t(2), ctypes.byref(count), None) or count.value < 2:
-            self.call("pcclUpdateTopology", self.comm)
-        self.call("pcclGetPeerId", self.comm, own)
-        size = ID_BYTES
-        self.other = members.raw[size : 2 * size] if members.raw[:size] == own.raw[:size] else members.raw[:size]
-
-    def call(self, name: str, *arguments: object) -> int:
-        if result := int(getattr(self.library, name)(*arguments)):
-            raise RuntimeError(f"{name}: {self.library.pcclGetLastError().decode()}")
-        return result
-
-    def batch(self, tensors: list[Any], sends: bool) -> None:
-        handles = [ctypes.create_string_buffer(64) for _ in tensors]
-        for tensor, handle in zip(tensors, handles, strict=True):
-            message = (
-                self.comm,
-                self.other,
-                ctypes.c_uint64(0),
-                ctypes.c_void_p(tensor.data_ptr()),
-                ctypes.c_size_t(tensor.nbytes),
-            )
-            self.call("pcclSendAsync", *message, FOREVER, handle) if sends else self.call("pcclRecvAsync", *message, handle)
-        for handle in handles:
-            self.call("pcclAwaitPost", handle, FOREVER) if sends else self.call("pcclAwaitRecv", handle, FOREVER, None)
 
 
 def batch(group: Any, tensors: list[Any], sends: bool) -> None:
@@ -119,14 +74,15 @@ def measure(rank: int) -> None:
     torch.set_num_threads(1)
     dist.init_process_group("gloo", f"tcp://{os.environ['MASTER_ADDRESS']}:29500", rank=rank, world_size=2)
     groups = [dist.group.WORLD, dist.new_group(backend="pccl")]
-    interface = CInterface()
+    interface = CInterface(f"{os.environ['MASTER_ADDRESS']}:{lab.MASTER_PORT}")
     for count, kib in ((200, 1), (200, 64), (50, 4096)):
         tensors = [torch.randint(256, (kib * 1024,), dtype=torch.uint8) for _ in range(count)]  # they cannot be compressed
         ways: list[Callable[[], object]] = [functools.partial(batch, group, tensors, rank == 1) for group in groups]
-        compare(f"{count} messages of {kib} KiB", [*ways, functools.partial(interface.batch, tensors, rank == 1)])
+        messages = [(tensor.data_ptr(), tensor.nbytes) for tensor in tensors]
+        compare(f"{count} messages of {kib} KiB", [*ways, functools.partial(interface.batch, messages, rank == 1)])
     compare("a step of a pipeline", [pipeline_step(group) for group in groups])
     dist.barrier()
-    interface.call("pcclDestroyCommunicator", interface.comm)
+    interface.close()
     dist.destroy_process_group()
 
 
