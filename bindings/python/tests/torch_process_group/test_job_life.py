@@ -138,7 +138,7 @@ def _poll_receives(rank, store):
     assert not any(receive.is_completed() for receive in receives)
     store.set("polled", "")
     until(receives.pop().is_completed)
-    receives[0].abort()
+    dist.group.WORLD._get_backend(torch.device("cpu")).abort()
     for receive in receives:
         with pytest.raises(dist.DistBackendError, match="pcclAbort"):
             receive.wait()
