@@ -38,7 +38,7 @@ typedef struct pcclPostOp_t {
 typedef struct pcclMessageInfo_t {
     pcclPeerId_t from; /**< the sender */
     uint64_t tag;      /**< the tag that the sender passed to pcclPost */
-    /** Increases with each message that `from` posts to this peer; a gap means that a message was not delivered. */
+    /** Increases with each message that `from` posts to this peer. A message that was withdrawn leaves a gap. */
     uint64_t sequence;
     size_t bytes; /**< length of the message */
 } pcclMessageInfo_t;

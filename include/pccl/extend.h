@@ -43,8 +43,8 @@ PCCL_EXPORT void pcclSetDeviceMemoryHook(void (*hook)(void *context), void *cont
  * code calls this about 20 times a second while it blocks. */
 PCCL_EXPORT void pcclPollWaitHook(void);
 
-/** Takes the place of pcclAwaitPost if the program may never see the outcome, for example because it has dropped its handle.
- * After a failed pcclSendAsync, later messages with that receiver and tag continue to fail. */
+/** Like pcclAwaitPost, but a failure does not let the program send with that tag again. Use it if the program may never see the
+ * outcome, for example because it has dropped its handle. */
 PCCL_EXPORT pcclResult_t pcclCollectPost(const pcclPostOp_t *post, uint32_t timeout_ms);
 
 /* The rest is for the backend of torch.distributed of the same release. Other programs must not use it. */
@@ -55,6 +55,9 @@ PCCL_EXPORT pcclResult_t pcclWatchPost(const pcclPostOp_t *post, void (*ended)(v
 
 /** Does for a receive what pcclWatchPost does for a message. From now on, pcclAbort ends the receive. */
 PCCL_EXPORT pcclResult_t pcclWatchRecv(const pcclRecvOp_t *recv, void (*ended)(void *context), void *context);
+
+/** Withdraws all messages of pcclSendAsync that have no outcome yet. Each fails, unless its receiver has it already. */
+PCCL_EXPORT pcclResult_t pcclWithdrawSends(const pcclComm_t *communicator);
 
 #define PCCL_HANDLE_BYTES 32
 

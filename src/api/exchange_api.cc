@@ -266,6 +266,13 @@ pcclResult_t pcclWatchPost(const pcclPostOp_t *post, void (*ended)(void *context
     });
 }
 
+pcclResult_t pcclWithdrawSends(const pcclComm_t *communicator) {
+    return connected(communicator, [](pcclComm_t &comm) {
+        comm.runtime.withdraw_sends();
+        return pcclSuccess;
+    });
+}
+
 pcclResult_t pcclWatchRecv(const pcclRecvOp_t *recv, void (*ended)(void *context), void *context) {
     return guarded_initialized([&] {
         const auto found = ended ? receive_of(recv) : invalid("ended is NULL");

@@ -198,6 +198,10 @@ void Runtime::reopen_tag_of(const PostPtr &failed) {
     if (failed->closure != 0) run_on_io_thread([this, failed] { messages_.reopen(*failed); });
 }
 
+void Runtime::withdraw_sends() {
+    run_on_io_thread([this] { messages_.withdraw_sends({pcclRankConnectionFailed, "the message was withdrawn by an abort"}); });
+}
+
 Status Runtime::take_message(Tag tag, std::size_t capacity, std::optional<Time> deadline, Message &out) {
     record_caller();
     const OpenWait wait = open_wait("a message");

@@ -165,6 +165,7 @@ public:
                  bool matched = false);
     /// The program has learned that this message has failed. Later messages with its tag are sent again.
     void reopen_tag_of(const PostPtr &failed);
+    void withdraw_sends();
     /// PostOffice::take(), and lets waiting senders use the room.
     Status take_message(Tag tag, std::size_t capacity, std::optional<Time> deadline, Message &out);
     /// PostOffice::await(), and lets waiting senders use the receive and the room.

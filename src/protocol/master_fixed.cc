@@ -95,7 +95,8 @@ void Master::note_lost_rank(const Peer &peer) {
 
 /// No member waits for another one in a job that is suspended as a whole. A new job that needs the group's number does.
 ///
-/// If a rank was removed as silent while a group was silent too, the job ran meanwhile. So the group's whole silence counts.
+/// If a rank was removed as silent while a group was silent too, the job ran meanwhile. So that group was not
+/// suspended, and its whole silence counts towards the limit for a removal.
 void Master::excuse_suspended_groups() {
     const Time recently = now_ + -kHeartbeatsOfPause * options_.heartbeat_interval;
     std::map<GroupId, std::vector<PeerId>> paused;

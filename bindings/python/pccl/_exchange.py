@@ -21,7 +21,7 @@ class Message(NamedTuple):
     """The content, which the receiver may change: `numpy.frombuffer(message.data, dtype)` or `torch.frombuffer(message.data, dtype=dtype)`."""
     tag: int
     sequence: int
-    """Grows with each message that `sender` posts to this peer. A gap is a message that was not delivered."""
+    """Grows with each message that `sender` posts to this peer. A message that was withdrawn leaves a gap."""
 
 
 class PostHandle(OfThisProcess):
@@ -40,8 +40,8 @@ class PostHandle(OfThisProcess):
     def wait(self, timeout: float | None = None) -> bool:
         """Waits until the outcome of the message is known. A second call returns the same.
 
-        True: the whole message is in the receiver's mailbox. False: the message will not be delivered, and `message` has the reason. If the
-        receiver was lost before it could confirm a message, the result is True after `post`, and False after `send_async`.
+        True: the whole message is in the receiver's mailbox. False: it has failed, and `message` has the reason. If the receiver was lost before
+        it could confirm a message, it may or may not have got it. The result is then True after `post`, and False after `send_async`.
 
         Raises PCCLTimeoutError if the outcome is not known after `timeout` seconds (None: no limit). The message stays in flight, so wait
         again. Raises other PCCLErrors: INVALID_ARGUMENT if the message is larger than the receiver's mailbox, and those that end this peer's

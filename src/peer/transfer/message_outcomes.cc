@@ -79,6 +79,25 @@ void MessageTransfer::give_up(const PostPtr &post, const Error &why) {
     continue_window(post->to, order_of(*post));
 }
 
+void MessageTransfer::withdraw_sends(const Error &why) {
+    std::vector<PostPtr> all;
+    for (const auto &[to, destination] : destinations_) {
+        for (const auto &[order, window] : destination.windows) {
+            for (const auto &[number, queue] : window.open)
+                all.push_back(queue->posts.at(number));
+            for (const auto &[number, post] : window.set_aside)
+                all.push_back(post);
+        }
+    }
+    std::erase_if(all, [](const PostPtr &post) { return !post->matched; });
+    // All get their reason first, so that none is sent again when an earlier one turns out to have arrived.
+    for (const PostPtr &post : all)
+        post->given_up = post->given_up.value_or(why);
+    for (const PostPtr &post : all) {
+        if (!office_.completed(*post)) give_up(post, why);
+    }
+}
+
 void MessageTransfer::give_up_overdue(Time now) {
     while (!deadlines_.empty() && std::get<Time>(deadlines_.begin()->first) <= now) {
         const PostPtr post = deadlines_.extract(deadlines_.begin()).mapped();

@@ -45,6 +45,8 @@ public:
     void post(const PostPtr &post);
     /// The program has learned that this message has failed, so it can send with its tag again.
     void reopen(const Post &failed);
+    /// Gives up all matched messages that have not ended.
+    void withdraw_sends(const Error &why);
     /// Asks the senders of matched messages to confirm that they know of all deliveries, because they count an unconfirmed
     /// message as failed once this peer has left. Calls `then` when all have, or after a few seconds. Returns false instead if
     /// there is nobody to ask.

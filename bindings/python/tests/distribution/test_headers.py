@@ -33,7 +33,7 @@ FUNCTIONS_LEFT_OUT = {
     "pcclSend": "send() waits for send_async()", "pcclGetParts": "counts by peer",
     "pcclGetEqualShard": BACKEND, "pcclJoinProcessGroup": BACKEND, "pcclServeProcessGroups": BACKEND, "pcclHasLostRank": BACKEND,
     "pcclExplainFailure": BACKEND, "pcclRecvAsync": BACKEND, "pcclAwaitRecv": BACKEND,
-    "pcclWatchPost": BACKEND, "pcclWatchRecv": BACKEND,
+    "pcclWatchPost": BACKEND, "pcclWatchRecv": BACKEND, "pcclWithdrawSends": BACKEND,
 }
 """Functions that the binding does not call, with the reason."""
 

@@ -124,6 +124,31 @@ def _send_more_than_the_receiver_holds(rank, store):
     dist.destroy_process_group()
 
 
+def test_blocking_send_that_times_out_is_withdrawn_and_ends_the_group():
+    assert in_processes(2, _repeat_a_send_after_its_timeout) == [0, 0]
+
+
+def _repeat_a_send_after_its_timeout(rank, store):
+    group = dist.new_group(timeout=datetime.timedelta(seconds=60))
+    held = 4096
+    if rank == 1:
+        assert all(send.wait() for send in [dist.isend(torch.ones(1), 0, group, tag=1) for _ in range(held)])
+        other = dist.isend(torch.ones(1), 0, group, tag=2).get_future()
+        group._get_backend(torch.device("cpu")).options._timeout = datetime.timedelta(milliseconds=100)
+        for error in ("Timed out", "has ended: send has timed out"):
+            with pytest.raises(dist.DistBackendError, match=error):
+                dist.send(torch.ones(1), 0, group)
+        with pytest.raises(RuntimeError, match="withdrawn"):
+            other.wait()
+        store.set("withdrawn", "")
+        store.wait(["not received"])
+        return
+    store.wait(["withdrawn"])
+    with pytest.raises(dist.DistBackendError):
+        dist.irecv(torch.zeros(1), 1, group).wait(datetime.timedelta(milliseconds=200))
+    store.set("not received", "")
+
+
 def test_polled_receives_end_with_their_message_or_an_abort():
     assert in_processes(2, _poll_receives) == [0, 0]
 

@@ -152,13 +152,13 @@ void Group::check_whole() {
     fail(why_over_);
 }
 
-void Group::check(pcclResult_t result, const std::string &call) {
+void Group::check(pcclResult_t result, const std::string &call, bool is_fatal) {
     if (result == pcclSuccess) return;
     const std::string reason = pcclGetLastError();
     const bool has_lost = static_cast<int>(survivors().size()) < size();
     const std::string text = pcclExplainFailure(comm_, call.c_str(), reason.c_str(), 0);
     const bool ends = result == pcclRankConnectionLost || result == pcclMasterConnectionFailed || result == pcclTooFewPeers;
-    if (ends || has_lost) end("the process group has ended: " + text);
+    if (ends || has_lost || is_fatal) end("the process group has ended: " + text);
     fail(text);
 }
 
@@ -186,9 +186,11 @@ void Group::end(const std::string &why) {
     if (abort_hooks_) abort_hooks_->run();
 }
 
-void Group::abort() {
-    end("the process group was aborted at rank " + std::to_string(global_rank_));
-    if (comm_) (void)pcclAbort(comm_);
+void Group::abort(const std::string &why) {
+    end(why.empty() ? "the process group was aborted at rank " + std::to_string(global_rank_) : why);
+    if (!comm_) return;
+    (void)pcclWithdrawSends(comm_);
+    (void)pcclAbort(comm_);
 }
 
 Group::Alarm::Alarm(Group &group, const Deadline &deadline) : group_(group), deadline_(deadline) {

@@ -85,7 +85,8 @@ public:
     /// Throws if a rank was lost before.
     void check_whole();
     /// Throws the reason of a failed call, with the ranks that were lost and their hosts. `call` names it.
-    void check(pcclResult_t result, const std::string &call);
+    /// `is_fatal`: any failure ends the group.
+    void check(pcclResult_t result, const std::string &call, bool is_fatal = false);
     /// Makes a blocking call, and aborts it at the deadline. It can succeed all the same.
     template <class F> void blocking(const std::string &call, const Deadline &deadline, F &&make) {
         const Alarm alarm(*this, deadline);
@@ -98,8 +99,9 @@ public:
     }
     /// Throws the error of a collective that was aborted at its deadline, with the ranks that have not made it.
     [[noreturn]] void timed_out(const std::string &call, const Deadline &deadline) const;
-    /// Ends all calls in flight at all members. The group is over.
-    void abort();
+    /// Ends all calls in flight at all members, and withdraws this rank's messages. The group is over, and later calls fail with
+    /// `why` if it is given.
+    void abort(const std::string &why = "");
     /// The hooks run once, in the thread that first sees a loss, a timeout or an abort. Call this before the first collective.
     void set_abort_hooks(std::shared_ptr<AbortHooks> hooks) { abort_hooks_ = std::move(hooks); }
 

@@ -30,7 +30,7 @@ Backend::WorkPtr Backend::send(Tensors &tensors, int to, int tag) {
         call.operation.waits.push_back([group = call.group().get(), post](const Deadline &until) {
             const pcclResult_t result = pcclCollectPost(&post, until.left_ms());
             if (result == pcclTimeout) return false;
-            group->check(result, "send");
+            group->check(result, "send", true);
             return true;
         });
     });

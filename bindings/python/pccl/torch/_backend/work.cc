@@ -397,7 +397,13 @@ Work::Work(OperationPtr operation, std::shared_ptr<Finisher> finisher, int rank,
     operation_->on_end = std::exchange(recordFunctionEndCallback_, nullptr);
 }
 
-Work::~Work() { hand_over(); }
+/// A program that drops a message after a timeout takes it for failed, and may repeat it. It could still arrive, so the group
+/// ends.
+Work::~Work() {
+    hand_over();
+    if (const auto group = has_timed_out_ ? group_.lock() : nullptr)
+        group->abort("the process group has ended: " + operation_->name + " has timed out waiting for " + operation_->awaited);
+}
 
 /// Makes sure that the operation ends without a call of wait().
 void Work::hand_over() {
@@ -413,7 +419,9 @@ void Work::hand_over() {
 
 bool Work::isCompleted() {
     hand_over();
-    return operation_->ended();
+    if (!operation_->ended()) return false;
+    has_timed_out_ = false;
+    return true;
 }
 
 bool Work::wait(std::chrono::milliseconds timeout) {
@@ -424,6 +432,7 @@ bool Work::wait(std::chrono::milliseconds timeout) {
     const bool mine = (in_callback || !operation_->queued) && operation_->claim();  // the Finisher runs callbacks in order
     if (!(mine ? operation_->finish(deadline) : operation_->await(deadline))) {
         if (mine) finisher_->add(operation_);  // the wait ends, but the message may still arrive
+        has_timed_out_ = operation_->message;
         const bool is_held = order && order->is_held(*operation_);
         if (is_held) abort();  // it must not start after its failure
         // Without a shorter timeout of its own, this wait ends just before that of the thread that finishes the collective.
@@ -431,6 +440,7 @@ bool Work::wait(std::chrono::milliseconds timeout) {
         if (group) group->timed_out(operation_->name, deadline);
         timed_out(operation_->name, deadline, operation_->awaited);
     }
+    has_timed_out_ = false;
     finisher_.reset();
     if (const std::exception_ptr failure = operation_->failure()) std::rethrow_exception(failure);
     return true;

@@ -41,7 +41,7 @@ public:
     std::vector<at::Tensor> results;
     std::function<void()> launch;  ///< reads the inputs, and starts the library's calls
     std::vector<Wait> waits;
-    /// Makes the library call `ended` once the message has its outcome. It is empty if the message had one at its launch.
+    /// Makes the library call `ended` once the message has its outcome. It is empty if the message had its outcome at its launch.
     std::function<pcclResult_t(void (*ended)(void *), void *context)> watch;
     std::function<void()> after;  ///< copies results to where the program wants them
     std::function<void()> on_end;
@@ -207,6 +207,8 @@ private:
     std::shared_ptr<Finisher> finisher_;
     std::weak_ptr<Group> group_;
     std::uint64_t sequence_;
+    /// A wait for this message has timed out, and the program has not seen it end since.
+    std::atomic<bool> has_timed_out_{false};
 };
 
 }  // namespace pccl_torch
