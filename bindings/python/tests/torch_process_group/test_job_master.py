@@ -58,8 +58,9 @@ def _groups_and_errors(rank, store):
         brief.set_timeout(seconds(3))
         with pytest.raises(RuntimeError, match=rf"all_gather_into_tensor Timed out waiting 3000 ms: rank 3 {HOST} has not made"):
             dist.all_gather_into_tensor(torch.ones(3), torch.ones(1), brief)
+        kept = dist.irecv(torch.ones(1), 3, upper)  # the group would end if a receive were dropped after its timeout
         with pytest.raises(RuntimeError, match=rf"recv Timed out waiting 10 ms for rank 3 {HOST}"):
-            dist.irecv(torch.ones(1), 3, upper).wait(seconds(0.01))
+            kept.wait(seconds(0.01))
     if rank == 2:
         work = dist.all_gather_into_tensor(torch.ones(3), torch.ones(1), brief, async_op=True)
         store.set("launched", "")
