@@ -159,8 +159,8 @@ private:
                 return end(last_failure);
             }
             last_failure = status;
-            if (!note("refused").empty()) {
-                say("pccl-run", program() + " cannot share its training: " + note("refused"));
+            if (const std::string refusal = leave_file_.refusal(); !refusal.empty() && (status != 0 || options_.share)) {
+                say("pccl-run", program() + " cannot share its training: " + refusal);
                 return status == 0 ? kExitFailure : end(status);
             }
             if (interrupts > 0) return end(status);

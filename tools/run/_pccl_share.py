@@ -8,9 +8,45 @@ import importlib
 import importlib.util
 import os
 import sys
+import weakref
 from typing import Any
 
 _HERE = os.path.dirname(__file__)
+_LEAVE_FILE = os.environ.get("PCCL_LEAVE_FILE", os.path.join(_HERE, "leave"))
+_MOST_LONE_STEPS = 40
+"""An optimizer can make this many steps before the program has a Trainer or a Participant, for example to warm up."""
+_has_trainer = False
+
+
+def _note_refusal(cause: str) -> None:
+    with open(f"{_LEAVE_FILE}.refused", "w", encoding="utf-8") as file:
+        file.write(cause)
+
+
+def _watch_optimizers(module: Any) -> None:
+    """Stops a program whose loop cannot be shared at its start, and not after a rented machine has trained the whole job."""
+    steps: weakref.WeakKeyDictionary[Any, int] = weakref.WeakKeyDictionary()
+
+    def count(optimizer: Any, *_: Any) -> None:
+        if _has_trainer:
+            return
+        steps[optimizer] = steps.get(optimizer, 0) + 1
+        is_due = steps[optimizer] == _MOST_LONE_STEPS
+        if is_due and not any(map(os.path.exists, [os.path.join(_HERE, "attached"), f"{_LEAVE_FILE}.joined"])):
+            cause = (
+                f"{type(optimizer).__name__} has made {_MOST_LONE_STEPS} steps outside the Trainer class of Transformers or "
+                "Lightning. A loop of your own, of Accelerate or of Fabric needs pccl.torch.Participant. If these steps only "
+                "prepare the training, create the Trainer before them"
+            )
+            _note_refusal(cause)
+            raise RuntimeError(f"pccl-run --share cannot share this training: {cause}")
+
+    module.register_optimizer_step_pre_hook(count)
+
+
+def _note_trainer() -> None:
+    global _has_trainer
+    _has_trainer = True
 
 
 @functools.lru_cache(None)
@@ -22,8 +58,7 @@ def _attach(kind: Any, name: str) -> None:
         try:
             launched = importlib.import_module("pccl.torch._frameworks._launched")
         except ImportError as error:
-            with open(os.path.join(_HERE, "refused"), "w", encoding="utf-8") as file:
-                file.write(f"{sys.executable} lacks this release of the package pccl ({error}). Install it there")
+            _note_refusal(f"{sys.executable} lacks this release of the package pccl ({error}). Install it there")
             raise
         return getattr(launched, name)(original, self, *arguments, **named)
 
@@ -32,6 +67,7 @@ def _attach(kind: Any, name: str) -> None:
 
 def lightning_callbacks() -> list[Any]:
     """Lightning's entry point. Only `fit` can see whether the program has a callback of its own, so that call adds ours."""
+    _note_trainer()
     for package in {"lightning.pytorch", "pytorch_lightning"} & sys.modules.keys():
         _attach(sys.modules[package].Trainer, "fit")
     return []
@@ -55,6 +91,7 @@ def _note_seed_before(kind: Any) -> None:
 
     @functools.wraps(original)
     def noting(self: Any, *arguments: Any, **named: Any) -> None:
+        _note_trainer()
         with contextlib.suppress(ImportError, AttributeError):  # `train` reports a missing or older package
             importlib.import_module("pccl.torch._frameworks._facts").first_seed()
         original(self, *arguments, **named)
@@ -69,7 +106,11 @@ def _share_training(module: Any) -> None:
         module.get_last_checkpoint = getattr(module.get_last_checkpoint, "__wrapped__", module.get_last_checkpoint)
 
 
-_AFTER_IMPORT = {"transformers.trainer": _share_training, "transformers.trainer_utils": _show_checkpoints}
+_AFTER_IMPORT = {
+    "torch.optim.optimizer": _watch_optimizers,
+    "transformers.trainer": _share_training,
+    "transformers.trainer_utils": _show_checkpoints,
+}
 
 
 class _Finder:

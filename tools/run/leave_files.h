@@ -78,6 +78,8 @@ public:
         return outcome.ends_with(kLeftUnfinished) || (was_asked_to_leave && !outcome.ends_with(kRunIsOver));
     }
     const std::string &folder() const { return folder_; }
+    /// The cause for which PCCL has stopped the program, and would stop it again; or "". Only the Python package writes it.
+    std::string refusal() const { return read_file(path() + ".refused"); }
     bool has_run_finished() const { return ::access((path() + kFinishedFile).c_str(), F_OK) == 0; }
 
 private:

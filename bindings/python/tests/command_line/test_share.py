@@ -94,6 +94,23 @@ def test_other_program_keeps_its_sitecustomize_and_fails(launch, tmp_path):
     assert text.startswith("7 set()\npccl-run: nothing has attached")
 
 
+def test_loop_without_a_trainer_is_refused_early_and_once(launch):
+    source = """import torch
+optimizer = torch.optim.SGD([torch.nn.Parameter(torch.ones(1))])
+for step in range(1000):
+    print("step", step, flush=True)
+    optimizer.step()"""
+    text = launch("--share", sys.executable, "-c", source).ends(1)
+    assert text.count("step 39") == 1 and "step 40" not in text
+    assert "cannot share its training: SGD has made 40 steps outside the Trainer class" in text
+
+
+def test_refusal_is_not_restarted_without_share(launch):
+    source = "from pccl.torch._base._launcher import refusal; print('begins', flush=True); raise refusal(ValueError('a cause'))"
+    text = launch(sys.executable, "-c", source).ends(1)
+    assert text.count("begins\n") == 1 and "cannot share its training: a cause" in text
+
+
 def test_settings_are_checked_before_the_start(launch):
     for setting in ("min_peers=1.5", "autosave=maybe", "rejoin_s=-1", "max_gb_per_hour=nan", "non_finite=skip"):
         assert f"{setting.split('=')[0]} is '{setting.split('=')[1]}'. Write" in launch("--share", "--set", setting, "true").ends(

@@ -10,7 +10,7 @@ from typing import Literal, NoReturn
 
 from ..._serving import _tell
 
-Note = Literal["settings", "command", "attached", "refused", "left", "model", "summary"]
+Note = Literal["settings", "command", "attached", "left", "model", "summary"]
 """The names of the files in the launcher's folder. The launcher writes the first two, and the program writes the others."""
 has_participant = False
 """Whether the program has created a `Participant` itself in this process, and not through a framework's callback."""
@@ -32,6 +32,27 @@ def end_without_export() -> NoReturn:
     _tell("the program ends before its export, because this machine has left the run and lacks the final model")
     # pccl/_runner.py replaces this exit status by the value of --unfinished-status.
     raise SystemExit(0)
+
+
+def note_refusal(cause: str) -> None:
+    """Tells `pccl-run` that the program is about to fail for a cause that each restart would meet again."""
+    with contextlib.suppress(KeyError, OSError):
+        pathlib.Path(os.environ["PCCL_LEAVE_FILE"] + ".refused").write_text(cause, "utf-8")
+
+
+def refusal[E: Exception](error: E) -> E:
+    """Returns an error after which `pccl-run` does not start the program again."""
+    note_refusal(str(error))
+    return error
+
+
+def ended_epoch_early(how: str) -> ValueError:
+    return refusal(
+        ValueError(
+            f"the program cannot end a shared epoch early: {how}. Give its sampler fewer samples instead, or set "
+            "share_epochs to false"
+        )
+    )
 
 
 def of_sharing[E: Exception](error: E) -> E:

@@ -85,7 +85,7 @@ stages = Stages()
 
 def refuse(cause: str) -> NoReturn:
     """Raises an error because the training cannot begin, and gives `pccl-run` the cause."""
-    _launcher.write("refused", text := f"this training cannot begin: {cause}")
+    _launcher.note_refusal(text := f"this training cannot begin: {cause}")
     raise FileExistsError(text)
 
 

@@ -57,7 +57,7 @@ def _attached(kind: str, owner: Any, at: int) -> Iterator[Any]:
         is_of_setup = type(error).__module__ == "builtins" and not isinstance(error, OSError | MemoryError)
         if not callback or (callback._join_stage == "checking" and is_of_setup):
             advice = ". With --set share_epochs=false, each machine reads all data" if "is_of_sharing" in vars(error) else ""
-            _launcher.write("refused", f"{error}{advice}")
+            _launcher.note_refusal(f"{error}{advice}")
         raise
     finally:
         owner.callbacks[:] = [one for one in owner.callbacks if one is not callback]
