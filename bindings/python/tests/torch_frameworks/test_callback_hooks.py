@@ -17,7 +17,6 @@ import transformers
 from frameworks import WithLightning, WithTransformers, in_processes, processes
 from lightning.pytorch.callbacks import BaseFinetuning, EarlyStopping, GradientAccumulationScheduler, LambdaCallback
 from pccl.torch._frameworks import _lightning_patches, _transformers_patches, _transformers_private
-from pccl.torch._frameworks._replay import counts_steps, replay_steps
 from world import await_newcomer
 
 
@@ -149,98 +148,3 @@ def test_trainer_expects_what_a_callback_can_unfreeze(master: str, tmp_path: pat
     program.callback = kind(master=master)
     fit(program, Freezes(), max_steps=2)
     assert program.callback.method.outer_parameters().keys() == dict(program.module.named_parameters()).keys()
-
-
-class Every(lightning.Callback):
-    def on_train_batch_end(self, trainer, *_):
-        if trainer.global_step % 10 == 0:
-            self.last = trainer.global_step
-
-
-class Timing(Every):
-    def on_train_batch_start(self, *_):
-        self.began = 0
-
-
-class Summing(lightning.Callback):
-    def on_train_batch_end(self, trainer, module, outputs, *_):
-        self.total += outputs["loss"]
-        if trainer.global_step % 10 == 0:
-            print(self.total)
-
-
-class Counting(lightning.Callback):
-    def on_train_batch_end(self, trainer, *_):
-        if trainer.global_step % 10 == 0:
-            print(self.batches)
-        self.batches += 1
-
-
-class Logging(lightning.Callback):
-    def on_train_batch_end(self, trainer, *_):
-        if trainer.global_step % 10 == 0:
-            with open(self.log, "a") as log:
-                print(self.batches, file=log)
-        self.batches += 1
-
-
-class Complaining(lightning.Callback):
-    def on_train_batch_end(self, trainer, *_):
-        self.batches += 1
-        try:
-            self.upload()
-        except OSError as error:
-            if trainer.global_step % 10 == 0:
-                print(error)
-
-
-class Averaging(lightning.Callback):
-    update = Every.on_train_batch_end
-
-    def on_train_batch_end(self, trainer, *_):
-        self.update(trainer)
-
-
-@pytest.mark.parametrize(
-    ("kind", "default"),
-    [
-        (Every, True),
-        (Averaging, True),
-        (Timing, True),
-        (Summing, False),
-        (Counting, False),
-        (Logging, False),
-        (Complaining, False),
-    ],
-)
-def test_callback_that_works_on_batches_must_ask_for_skipped_steps(kind, default, recwarn):
-    assert counts_steps(callback := kind(), "on_train_batch_end") is default
-    for callback.pccl_replay in (True, False):
-        assert counts_steps(callback, "on_train_batch_end") is callback.pccl_replay
-    assert len(recwarn) == (not default)
-
-
-class Paired(lightning.Callback):
-    def __init__(self):
-        self.events, self.batches = [], 0
-
-    def on_train_batch_start(self, step):
-        self.events.append(("start", step))
-        self.batches += 1
-
-    def on_train_batch_end(self, step):
-        self.events.append(("end", step))
-
-
-def test_replayed_pair_alternates_and_keeps_its_count():
-    earlier, own, later, stated = callbacks = [Paired() for _ in range(4)]
-    stated.pccl_replay = True
-    for one in callbacks:
-        one.on_train_batch_start(4)
-    earlier.on_train_batch_end(5)
-    replay_steps(callbacks, own, "on_train_batch_end", 5, 8, lambda one, hook, step: getattr(one, hook)(step))
-    for one in (later, stated):
-        one.on_train_batch_end(8)
-    assert earlier.events == later.events == [event for step in range(4, 8) for event in (("start", step), ("end", step + 1))]
-    assert stated.events == [("start", 4), *(("end", step) for step in range(5, 9))]
-    assert earlier.batches == later.batches == 1

@@ -30,7 +30,7 @@ from ._lightning_epochs import Feed, epochs_of, steps_until_end
 from ._lightning_pace import UpdatePace
 from ._lightning_patches import PATCHES
 from ._lightning_position import Join
-from ._lightning_replay import SharedAverages, replay
+from ._lightning_replay import BatchHooks, SharedAverages
 from ._lightning_steps import Follower, accumulation, epochs_in, optimizer_steps, unfreezers
 from ._patches import Applied
 from ._saves import warn_of_kept
@@ -318,6 +318,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
     def on_train_start(self, trainer: Any, pl_module: Any) -> None:
         join = self._join(trainer, pl_module)
         assert self._run_follower is not None
+        if self._loop_parts.method._role.context.traits.skips_in_epochs:
+            self._run_follower.hooks = BatchHooks(trainer, self, join.run_step)
         if self._is_behind or self._run_follower.begin(join, bool(self._finished_epochs)):
             self._stop(trainer)
 
@@ -376,6 +378,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
 
     def on_train_batch_start(self, trainer: Any, pl_module: Any, *_: Any) -> None:
         self._take_averages()
+        if self._run_follower and self._run_follower.hooks:
+            self._run_follower.hooks.start()
         # A GradientAccumulationScheduler sets this value at the start of an epoch, which a peer that joins late can have missed.
         trainer.accumulate_grad_batches = accumulation(trainer, trainer.current_epoch)
 
@@ -388,15 +392,21 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
     def on_train_batch_end(self, trainer: Any, pl_module: Any, outputs: Any, *batch: Any) -> None:
         peer = self.participant
         follower = self._run_follower
-        if peer is None or follower is None or not peer.in_run or not follower.has_stepped():
+        if peer is None or follower is None:
+            return
+        if not peer.in_run or not follower.has_stepped():
+            if follower.hooks:
+                follower.hooks.end_within_step()
             return
         loss = outputs.get("loss") if isinstance(outputs, dict) else outputs
         own_step = trainer.global_step
         skips_in_epochs = peer.method._role.context.traits.skips_in_epochs
+        is_divided = follower.is_divided
         follower.before_step()
         peer.step(None if loss is None else loss * trainer.accumulate_grad_batches)
-        if (skipped := follower.after_step()).steps > 0 and skips_in_epochs:
-            replay(trainer, self, skipped, follower.pace.per_step, pl_module, outputs, *batch)
+        skipped = follower.after_step()
+        if follower.hooks:
+            follower.hooks.end_step(peer.steps, follower.pace.per_step, is_divided, outputs, batch[0])
         if self._averages and peer.done:
             self._synchronize(trainer)
         self._finish_if_over(trainer)

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from fractions import Fraction
 from typing import Any
 
-from .._base._launcher import of_sharing
+from .._base._launcher import ended_epoch_early, of_sharing, refusal
 from .._loop._data_order import length_of
 from .._loop._life import Event
 from .._loop._loop_state import Loop
@@ -104,6 +104,8 @@ class Feed(Follower):
         """How many validation intervals the batch count had completed at the last validation, or -1."""
         self._validated_step = -1
         self._had_last = False
+        self._has_given_batch = False
+        """Whether the present call of Lightning's `advance` has got a batch."""
         self._is_validation_due = False
         self._has_stayed = False
         """Whether Lightning's batch count is the same after the last step as before it."""
@@ -129,10 +131,24 @@ class Feed(Follower):
         )
 
     def patch(self) -> Applied:
-        applied = PATCHES.apply("share_epochs", self._trainer, self)
+        applied = super().patch()
+        applied += PATCHES.apply("share_epochs", self._trainer, self)
         if self._accumulation.timer:
             applied += PATCHES.apply("divided accumulation", self._trainer, self._division)
         return applied
+
+    def run_batch(self, trainer: Any, advance: Callable[[Any], None], fetcher: Any) -> None:
+        self._has_given_batch = False
+        try:
+            super().run_batch(trainer, advance, fetcher)
+        except StopIteration:
+            if self._has_given_batch and not trainer.should_stop:
+                raise ended_epoch_early("on_train_batch_start has returned -1") from None
+            raise
+
+    @property
+    def is_divided(self) -> bool:
+        return self._division.divisor > 1
 
     def _paced(self) -> list[Any]:
         return list(self._trainer.lr_scheduler_configs)
@@ -144,9 +160,11 @@ class Feed(Follower):
         private.drop_iterators(trainer := self._trainer)
         other = self._loop.joined.received.get("counters", {}).get("max_steps", trainer.max_steps)
         if self._shared.is_length_estimated and other != trainer.max_steps:
-            warnings.warn(
-                f"this peer has max_steps={trainer.max_steps}, and a member {other}, so their final models will differ",
-                stacklevel=2,
+            raise refusal(
+                ValueError(
+                    f"this machine would end with another model: it has max_steps={trainer.max_steps}, and a member {other}. "
+                    "Give all machines the same length"
+                )
             )
         if join.run_step or join.own_step:
             epoch = self._shared.epoch
@@ -207,6 +225,7 @@ class Feed(Follower):
         if not self._loop.has_batch():
             raise StopIteration
         batch = self._shared.load()
+        self._has_given_batch = True
         # When `done` is set, Lightning makes a step with the gradients that it has. A module with manual optimization expects
         # only one last batch in each epoch.
         self.done = not self._shared.has_more and (self._trainer.lightning_module.automatic_optimization or not self._had_last)
@@ -250,6 +269,8 @@ class Feed(Follower):
         if self._closed_epoch != self._shared.epoch and (self._shared.has_epoch_ended or not self._peer.in_run):
             self._loop.report(Event.AFTER_BATCHES)
             self._follow(self._skips.take(self._peer.steps, own_steps=0))
+            assert self.hooks is not None
+            self.hooks.catch_up(self._peer.steps, self.pace.per_step)
             self._after_empty_epoch()
             private.end_empty_epoch(self._trainer, self)
 

@@ -6,6 +6,7 @@ import importlib
 import operator
 import os
 import sys
+from contextlib import AbstractContextManager
 from typing import Any
 
 from .._base import _versions
@@ -45,9 +46,23 @@ def check(trainer: Any) -> None:
         raise RuntimeError(_versions.lacks("Lightning", version(), missing, "The callback cannot follow the training loop"))
 
 
+def _is_built_in(kind: type) -> bool:
+    return kind.__module__.startswith(("lightning.", "pytorch_lightning."))
+
+
+def overrides(owner: Any, hook: str) -> bool:
+    """Returns whether a hook of a callback or module comes from the program, and not from Lightning."""
+    return hook in vars(owner) or any(hook in vars(kind) and not _is_built_in(kind) for kind in type(owner).__mro__)
+
+
+def allowing_logs(module: Any, hook: str) -> AbstractContextManager[None]:
+    """Lets `module.log` work in the block as it does in this hook."""
+    return replaced(module, "_current_fx_name", hook)
+
+
 def kinds_of(callback: Any) -> set[str]:
     """Returns the names of the Lightning classes from which `callback` derives."""
-    return {kind.__name__ for kind in type(callback).__mro__ if kind.__module__.startswith(("lightning.", "pytorch_lightning."))}
+    return {kind.__name__ for kind in type(callback).__mro__ if _is_built_in(kind)}
 
 
 def without_training_state(trainer: Any) -> dict[str, Any]:
@@ -254,7 +269,7 @@ def pass_to_last_batch(trainer: Any) -> int:
 def clips_as_pytorch(plugin: Any) -> bool:
     """Returns whether a precision plugin uses the `clip_grad_by_norm` of Lightning's base class."""
     owner = next(kind for kind in type(plugin).__mro__ if "clip_grad_by_norm" in vars(kind))
-    return owner.__name__ == "Precision" and owner.__module__.startswith(("lightning.", "pytorch_lightning."))
+    return owner.__name__ == "Precision" and _is_built_in(owner)
 
 
 def announce_epoch(trainer: Any) -> None:

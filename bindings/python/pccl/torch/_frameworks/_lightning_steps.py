@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import math
 import warnings
+from collections.abc import Callable
 from fractions import Fraction
 from typing import Any
 
@@ -15,9 +16,11 @@ from .._state import _schedule
 from .._state._schedule_pace import Pacer
 from . import _lightning_private as private
 from ._lightning_pace import UpdatePace
+from ._lightning_patches import PATCHES
 from ._lightning_position import Epochs, Iterators, Join, position_after_join
+from ._lightning_replay import BatchHooks
 from ._patches import Applied
-from ._replay import Skipped, Skips, words_of
+from ._replay import Skipped, Skips
 
 MID_EPOCH = "You're resuming from a checkpoint that ended before the epoch ended"
 
@@ -64,7 +67,8 @@ class Follower:
         self._parts = parts
         self._skips = Skips(0)
         self._global_step = 0
-        self._has_warned = False
+        self.hooks: BatchHooks | None = None
+        """Exists after the join if the method skips steps."""
         self.missed_epochs = missed_epochs
         """The steps that this peer has skipped, measured in epochs.
 
@@ -81,7 +85,17 @@ class Follower:
         )
 
     def patch(self) -> Applied:
-        return Applied()
+        skips = self._parts.method._role.context.traits.skips_in_epochs
+        return PATCHES.apply("hooks of steps", self._trainer, self) if skips else Applied()
+
+    def run_batch(self, trainer: Any, advance: Callable[[Any], None], fetcher: Any) -> None:
+        assert self.hooks is not None
+        self.hooks.run_batch(lambda: advance(fetcher))
+
+    @property
+    def is_divided(self) -> bool:
+        """Whether other peers compute a part of the batches of the present step."""
+        return False
 
     def _paced(self) -> list[Any]:
         """Returns the configurations of the schedulers that the participant's `Pacer` advances.
@@ -197,20 +211,8 @@ class Follower:
             self._skip_schedules(skipped.own_step, skipped.run_step)
             self._skip_counters(skipped.steps, self.pace.skip(skipped.steps))
             self.missed_epochs = self.missed_epochs or Fraction()
-            self._warn_of_last_batch()
         self._follow_epoch(skipped)
         self._global_step = self._trainer.global_step
-
-    def _warn_of_last_batch(self) -> None:
-        module = self._trainer.lightning_module
-        steps_schedulers = not module.automatic_optimization and self._trainer.lr_scheduler_configs
-        if steps_schedulers and not self._has_warned and "is_last_batch" in words_of(module, "training_step"):
-            self._has_warned = True
-            warnings.warn(
-                "this peer's learning rate can differ from the run's: it skips steps, and can miss is_last_batch. "
-                "Step the schedulers in on_train_epoch_end",
-                stacklevel=2,
-            )
 
     def _follow_epoch(self, skipped: Skipped) -> None:
         if self.missed_epochs is not None and self._parts.method._role.context.traits.skips_in_epochs:

@@ -1,23 +1,17 @@
-"""Finds the callbacks that act "every N steps", and calls them for the steps that this peer has skipped.
-
-A callback asks for that with its attribute `pccl_replay`. Programs written for PCCL 2.3.0 and 2.4.0 lack the attribute, so the
-rest of this module guesses it from the bytecode of their hooks."""
+"""Shows a program's hooks each step of the run once and in order, although this peer makes only some of the steps itself."""
 
 from __future__ import annotations
 
-import contextlib
-import dis
-import functools
-import inspect
-import itertools
-import warnings
-from collections.abc import Callable, Iterator
-from types import CodeType
+import collections
+import time
+from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
-_FRAMEWORKS = ("transformers.", "lightning.", "pytorch_lightning.")
-_OPENING_HOOKS = {"on_step_end": "on_step_begin", "on_train_batch_end": "on_train_batch_start"}
-_WRITES = {"STORE_ATTR", "STORE_SUBSCR", "STORE_GLOBAL", "STORE_DEREF", "append", "extend", "pop", "update"}
+from .._base._launcher import refusal
+
+_LONGEST_REPLAY_S = 60.0
+_LEAST_GROWTH = 1.2
+"""A peer falls behind for good if each of its replays has this many times the calls of the one before."""
 
 
 class Skipped(NamedTuple):
@@ -47,131 +41,86 @@ class Skips:
         return skipped
 
 
-def _is_modulo(instruction: dis.Instruction) -> bool:
-    return instruction.opname == "BINARY_MODULO" or instruction.argrepr == "%"
+def wants_replay(owner: Any) -> bool:
+    """Returns whether the hooks of a callback or module follow the run's steps, and not this peer's own."""
+    return bool(getattr(owner, "pccl_replay", True))
 
 
-def _line_of(instruction: Any) -> int:
-    return instruction.positions.lineno or 0
+class Call(NamedTuple):
+    """A call of the hooks for the beginning or the end of a batch or step."""
+
+    is_end: bool
+    step: int
+    """The number of the run's steps that are complete at that moment."""
 
 
-@functools.lru_cache(256)
-def _words(kind: type, hook: Any) -> set[str]:
-    words: set[str] = set()
-    seen = set()
-    functions = [hook]
-    while functions:
-        function = inspect.unwrap(functions.pop())
-        if function in seen or not inspect.isfunction(function):
-            continue
-        seen.add(function)
-        codes = [function.__code__]
-        for code in codes:
-            codes += [one for one in code.co_consts if isinstance(one, CodeType)]
-            words.update(code.co_names)
-            words.update("%" for one in dis.get_instructions(code) if _is_modulo(one))
-            scopes = function.__globals__, *map(vars, kind.__mro__)
-            functions += [one for scope in scopes for name in code.co_names if inspect.isfunction(one := scope.get(name))]
-    return words
+class StepHooks:
+    """Knows which calls the hooks have got, and returns those that they lack. It calls nothing itself.
+
+    Beginnings and ends alternate. Transformers has one such pair for each step, and Lightning one for each batch. If a step of
+    this peer leaves the run's step as it was, its pair stays open until the run moves on."""
+
+    def __init__(self, step: int) -> None:
+        self._step = step
+        self._is_open = False
+        self._pairs = 0
+        """The number of complete pairs since the last step has ended."""
+
+    def begin(self) -> bool:
+        """Notes that this peer begins a batch or step, and returns whether the hooks must see that."""
+        was_open = self._is_open
+        self._is_open = True
+        return not was_open
+
+    def end_within_step(self) -> None:
+        """Notes that the hooks have seen the end of a batch that only accumulates gradients."""
+        self._is_open = False
+        self._pairs += 1
+
+    def reach(self, run_step: int, pairs_per_step: int = 1, is_divided: bool = False) -> list[Call]:
+        """Returns the calls that bring the hooks to `run_step`. The last one is an end. The list is empty if they are there.
+
+        If this peer has computed only a part of its step's batches, pass `is_divided`, so that the hooks get the others too."""
+        calls = []
+        # A run that has gone back is like a resumed script, whose hooks see some steps again.
+        self._step = min(self._step, run_step)
+        is_whole = self._is_open and not is_divided
+        while self._step < run_step:
+            if self.begin():
+                calls.append(Call(False, self._step))
+            self.end_within_step()
+            if is_whole or self._pairs >= pairs_per_step:
+                self._step += 1
+                self._pairs = 0
+            is_whole = False
+            calls.append(Call(True, self._step))
+        return calls
 
 
-def _function_of(owner: Any, hook: str) -> Any:
-    method = getattr(owner, hook, None)
-    return getattr(method, "__func__", method)
+class Replayer:
+    """Makes the calls for the steps of other peers, and stops the program if they take longer than the run needs for them."""
 
+    def __init__(self) -> None:
+        self._last_calls = 0
+        self._growths = 0
 
-def words_of(owner: Any, hook: str) -> set[str]:
-    """Returns the names used in the method `hook` of `owner`, and in the methods and functions that it refers to.
-
-    The set also has "%" if any of them uses that operator."""
-    return _words(type(owner), _function_of(owner, hook))  # type: ignore[arg-type]
-
-
-def _outside_test(hook: Any) -> list[dis.Instruction]:
-    """Returns the instructions of a hook that run whatever the result of its `step % N` test is.
-
-    They are those before the first `%`, and those after all branches unless a branch returns."""
-    code = list(dis.get_instructions(inspect.unwrap(hook)))
-    if (test := next(filter(_is_modulo, code), None)) is None:
-        return []
-    # Python moves the exception handlers behind the rest, where their jumps would hide the end of the branches.
-    starts = (number for number, one in enumerate(code) if one.opname == "PUSH_EXC_INFO" and one.offset > test.offset)
-    first_handler = next(starts, len(code))
-    code, handlers = code[:first_handler], code[first_handler:]
-    joined = max((one.argval for one in code if "JUMP" in one.opname), default=0)
-    returns = any(one.opname.startswith("RETURN") and one.offset < joined for one in code)
-    tail = [one for one in code if 0 < joined <= one.offset and not returns]
-    outside = [one for one in handlers if _line_of(one) < _line_of(test) or (tail and _line_of(one) > _line_of(tail[0]))]
-    return [*itertools.takewhile(lambda one: one is not test, code), *tail, *outside]
-
-
-def _is_of_program(hook: Any) -> bool:
-    return hook is not None and not (getattr(hook, "__module__", None) or "").startswith(_FRAMEWORKS)
-
-
-@functools.lru_cache(256)
-def _works_on_each_batch(name: str, hook: Any) -> bool:
-    """Returns whether a hook changes some state outside its `step % N` test, and warns if so.
-
-    Such a hook works on every batch, so it is not called for skipped steps."""
-    if works := any(_WRITES & {one.opname, str(one.argval)} for one in _outside_test(hook)):
-        warnings.warn(
-            f"{name} can miss a multiple of global_step: it gets each batch once, and this peer skips steps. "
-            "Give it the attribute pccl_replay: True to get the skipped steps too, or False",
-            stacklevel=2,
-        )
-    return works
-
-
-def counts_steps(callback: Any, hook: str) -> bool:
-    """Returns whether this hook of `callback` acts every N steps, and so must be called for skipped steps too.
-
-    Any other hook works on the batch, and must see each batch exactly once."""
-    if hasattr(callback, "pccl_replay"):
-        return bool(callback.pccl_replay)
-    if not words_of(callback, hook) >= {"global_step", "%"}:
-        return False
-    own = _function_of(callback, hook)
-    return not _is_of_program(own) or not _works_on_each_batch(type(callback).__name__, own)
-
-
-def is_paired(callback: Any, hook: str) -> bool:
-    """Returns whether each call of the step-end `hook` can need a call of the matching step-begin hook before it.
-
-    This applies only to a callback for which `counts_steps` is true."""
-    hooks = _function_of(callback, hook), _function_of(callback, _OPENING_HOOKS[hook])
-    return not hasattr(callback, "pccl_replay") and all(map(_is_of_program, hooks))
-
-
-@contextlib.contextmanager
-def _keeping_numbers(callback: Any) -> Iterator[None]:
-    """Restores the callback's int and float attributes after the block.
-
-    A skipped step has no batch and takes no time, so its step-begin hook must not change a count or a start time."""
-    attributes = getattr(callback, "__dict__", {})
-    numbers = {name: value for name, value in attributes.items() if type(value) in (int, float)}
-    yield
-    attributes.update(numbers)
-
-
-def replay_steps(
-    callbacks: list[Any], own: Any, hook: str, own_step: int, run_step: int, call: Callable[[Any, str, int], None]
-) -> None:
-    """Calls `call(callback, hook, global_step)` on the callbacks for each step that this peer has skipped.
-
-    `own` is PCCL's callback. The framework itself calls the callbacks before `own` with `own_step`, and those after it with
-    `run_step`, so these calls are left out. A callback's step-begin and step-end hooks keep alternating."""
-    place = next((number for number, one in enumerate(callbacks) if one is own), len(callbacks))
-
-    def open_step(callback: Any, steps_before: int) -> None:
-        if is_paired(callback, hook):
-            with _keeping_numbers(callback):
-                call(callback, _OPENING_HOOKS[hook], steps_before)
-
-    for step in range(own_step, run_step + 1):
-        for earlier in callbacks[:place] if step > own_step else ():
-            open_step(earlier, step - 1)
-            call(earlier, hook, step)
-        for later in callbacks[place + 1 :] if step < run_step else ():
-            call(later, hook, step)
-            open_step(later, step)
+    def replay(self, calls: list[Call], owners: Iterable[Any], make: Callable[[Any, int, Call], None]) -> None:
+        """Calls `make` with each owner of hooks, the index of each call, and that call."""
+        owners = list(owners)
+        spent_s: collections.Counter[int] = collections.Counter()
+        for number, call in enumerate(calls):
+            for index, owner in enumerate(owners):
+                began = time.monotonic()
+                make(owner, number, call)
+                spent_s[index] += time.monotonic() - began  # type: ignore[assignment]
+        self._growths = self._growths + 1 if len(calls) > _LEAST_GROWTH * self._last_calls > 0 else 0
+        self._last_calls = len(calls)
+        if self._growths >= 2 and spent_s.total() > _LONGEST_REPLAY_S:
+            [(slowest, seconds)] = spent_s.most_common(1)
+            raise refusal(
+                RuntimeError(
+                    f"this machine cannot keep up with the run: the step hooks of {type(owners[slowest]).__name__} took "
+                    f"{seconds:.0f} s for the steps of the other machines. Make them faster, or give that object the attribute "
+                    "pccl_replay = False if it needs only this machine's steps"
+                )
+            )

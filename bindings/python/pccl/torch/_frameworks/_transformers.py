@@ -183,7 +183,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
 
     def on_step_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         assert self.participant is not None and self._run_follower is not None
-        self._run_follower.after_step(args := self._arguments(args), state, control)
+        self._run_follower.after_step(args := self._arguments(args), state)
         self._finish_if_done(args, control)
         # After the run, a program that saves by epoch waits for `on_epoch_end`. Otherwise the end of the epoch would overwrite a
         # checkpoint that has already been reported to the run.
@@ -199,7 +199,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
             control.should_training_stop = True
 
     def on_epoch_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
-        if self._run_follower is not None and self._run_follower.end_epoch(state, control):
+        if self._run_follower is not None and self._run_follower.end_epoch(self._arguments(args), state, control):
             self._finish_if_done(self._arguments(args), control)
         self._follow_duty(control)
 

@@ -14,6 +14,7 @@ from typing import Any
 
 import torch
 
+from .._base._launcher import ended_epoch_early
 from .._loop._accumulation import DEEPSPEED
 from .._loop._life import Event
 from .._loop._loop_state import Loop
@@ -23,9 +24,9 @@ from .._loop._whole_step import multiply_gradients, parameters_in
 from .._state._schedule import hooked_layer
 from . import _transformers_private as private
 from ._patches import Applied, replaced
-from ._replay import Skips, counts_steps, is_paired
+from ._replay import Skipped, Skips
 from ._transformers_patches import PATCHES
-from ._transformers_steps import STEP_END, Follower, make_pacer
+from ._transformers_steps import Follower, make_pacer
 
 _TOKENS = "num_items_in_batch"
 _UPDATES_ITSELF = "its training_step calls the optimizer"
@@ -77,6 +78,8 @@ class Feed(Follower):
         """The estimated `num_items_in_batch` of the present step, including the batches that other peers compute."""
         self._begun_epoch = 0
         """The last epoch for which the callbacks have received `on_epoch_begin`."""
+        self._has_stopped_epoch = False
+        """Whether this object, and not the program, has told the Trainer to end its present epoch."""
         self._evaluates_at: int | None = None
         """The step at which this peer has joined, if the run has yet to evaluate that step. Otherwise it is None."""
 
@@ -95,7 +98,7 @@ class Feed(Follower):
         )
 
     def patch(self) -> Applied:
-        return PATCHES.apply("share_epochs", self._trainer, self)
+        return Applied(super().patch() + PATCHES.apply("share_epochs", self._trainer, self))
 
     def begin(self, args: Any, state: Any, evaluated_at: int | None) -> bool:
         epoch = self._loop.position.epoch
@@ -111,23 +114,32 @@ class Feed(Follower):
             self._evaluates_at = self._peer.steps
         return has_missed and evaluated_at is None
 
-    def _take_step(self, state: Any) -> None:
-        super()._take_step(state)
+    def _take_step(self, args: Any, state: Any) -> None:
+        super()._take_step(args, state)
         state.epoch = state.global_step / self._epoch_steps
 
     def begin_epoch(self) -> None:
         if self._peer.in_run and self._shared.has_epoch_ended:
             self._loop.report(Event.NEXT_EPOCH)
         self._begun_epoch = self._shared.epoch
+        self._has_stopped_epoch = False
 
-    def after_step(self, args: Any, state: Any, control: Any) -> None:
-        """Does nothing: with shared epochs, `end_step` has already made the participant's step."""
+    def end_epoch(self, args: Any, state: Any, control: Any) -> bool:
+        if control.should_training_stop:
+            return False
+        if control.should_epoch_stop and not self._has_stopped_epoch:
+            raise ended_epoch_early("a callback has set should_epoch_stop")
+        self._catch_up(args, state, control)
+        return True
 
-    def end_epoch(self, state: Any, control: Any) -> bool:
-        if not control.should_training_stop:
-            self._take_step(state)
-            self._skips = Skips(self._peer.steps)
-        return not control.should_training_stop
+    def _catch_up(self, args: Any, state: Any, control: Any) -> None:
+        """Shows the hooks the steps that other peers have made since this peer's last one."""
+        self._take_step(args, state)
+        self._skips = Skips(self._peer.steps)
+        self._replay(self._hooks.reach(state.global_step), args, state, control)
+
+    def _batches_of_step(self, args: Any) -> tuple[int, float]:
+        return self._size, self._size * (self._divisor - 1)
 
     def synchronize(self) -> None:
         """Synchronizes the model with the run before an evaluation.
@@ -196,6 +208,7 @@ class Feed(Follower):
             finally:
                 self._restore_accumulation()
         self._loop.report(Event.AFTER_BATCHES)
+        self._catch_up(self._trainer.args, self._trainer.state, self._trainer.control)
         private.end_empty_epoch(self._trainer, named)
 
     def training_step(self, trainer: Any, step: Callable[..., Any], /, *arguments: Any, **named: Any) -> Any:
@@ -257,25 +270,16 @@ class Feed(Follower):
         return self._accumulation.clipping.clip_value(clip, *arguments, **named)
 
     def end_step(self, trainer: Any, end: Callable[..., Any], args: Any, state: Any, control: Any, **named: Any) -> Any:
-        """Wraps `on_step_end` of all callbacks, and makes the participant's step first.
-
-        No callback then sees the Trainer's own step count, which can be ahead of the run's."""
         self._restore_accumulation()
-        skipped = self._step(state)
-        handler = trainer.callback_handler
-        own = self._callback
-        others = [one for one in handler.callbacks if one is not own]
-        self._replay([own, *others], skipped, args, state, control)
-        control.should_epoch_stop |= self._shared.has_epoch_ended
+        return super().end_step(trainer, end, args, state, control, **named)
+
+    def _follow_epoch(self, skipped: Skipped, args: Any, state: Any, control: Any) -> None:
+        handler = self._trainer.callback_handler
+        self._has_stopped_epoch = self._shared.has_epoch_ended
+        control.should_epoch_stop |= self._has_stopped_epoch
         if self._begun_epoch != self._shared.epoch and not self._shared.has_epoch_ended:
             # The peer has rejoined the run in another epoch, whose beginning the callbacks have not seen.
             handler.call_event("on_epoch_begin", args, state, control)
-        for bar in (one.training_bar for one in others if hasattr(getattr(one, "training_bar", None), "set_postfix_str")):
-            bar.set_postfix_str(f"epoch {state.epoch:.2f}, {self._peer.status.samples_per_s:.0f} samples/s", refresh=False)
-        if skipped.steps >= 0:
-            return end(args, state, control, **named)
-        # The run has gone back, so the callbacks that act every N steps have seen this step already, and are left out. One with a
-        # step-begin hook is still called, because that hook has opened the step again.
-        due = [one for one in handler.callbacks if one is own or not counts_steps(one, STEP_END) or is_paired(one, STEP_END)]
-        with replaced(handler, "callbacks", due):
-            return end(args, state, control, **named)
+        for bar in (getattr(one, "training_bar", None) for one in handler.callbacks):
+            if hasattr(bar, "set_postfix_str"):
+                bar.set_postfix_str(f"epoch {state.epoch:.2f}, {self._peer.status.samples_per_s:.0f} samples/s", refresh=False)

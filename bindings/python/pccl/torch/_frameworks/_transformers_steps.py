@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
 from fractions import Fraction
 from typing import Any
 
@@ -10,14 +11,53 @@ from .._loop._participant import Participant
 from .._loop._parts import Best, Parts, Stepping
 from .._state._schedule_pace import Pacer
 from . import _transformers_private as private
-from ._patches import Applied, replaced
-from ._replay import Skipped, Skips, counts_steps, replay_steps
+from ._patches import Applied
+from ._replay import Call, Replayer, Skipped, Skips, StepHooks, wants_replay
+from ._transformers_patches import PATCHES
 
-STEP_END = "on_step_end"
+_FLAGS_OF_A_STEP = "should_log", "should_evaluate", "should_save"
+"""The flags of `TrainerControl` that the Trainer clears at the beginning of each step."""
 
 
 def make_pacer(optimizers: list[Any], schedulers: list[Any]) -> Pacer:
     return Pacer(optimizers, schedulers, [Fraction(1)] * len(schedulers))
+
+
+def _call_only(handler: Any, chosen: list[Any], event: Callable[[], Any]) -> Any:
+    """Runs an event of the callback handler for the chosen callbacks alone.
+
+    A hook can make the Trainer evaluate or save, which all callbacks must see. So the handler gets its list back as soon as its
+    loop has begun."""
+    everyone = handler.callbacks
+
+    def once() -> Iterator[Any]:
+        handler.callbacks = everyone
+        yield from chosen
+
+    handler.callbacks = once()
+    try:
+        return event()
+    finally:
+        handler.callbacks = everyone
+
+
+class TokenCount:
+    """Keeps `num_input_tokens_seen` at the run's step. The batches of other machines count as this peer's average batch."""
+
+    def __init__(self, seen: int) -> None:
+        self._seen = seen
+        self._own_tokens = 0
+        self._own_batches = 0
+        self._uncounted_batches = 0.0
+
+    def follow(self, state: Any, own_batches: int, other_batches: float) -> None:
+        self._own_tokens += state.num_input_tokens_seen - self._seen
+        self._own_batches += own_batches
+        self._uncounted_batches += other_batches
+        if self._own_batches and self._uncounted_batches > 0:
+            state.num_input_tokens_seen += round(self._uncounted_batches * self._own_tokens / self._own_batches)
+            self._uncounted_batches = 0
+        self._seen = state.num_input_tokens_seen
 
 
 class Follower:
@@ -32,6 +72,11 @@ class Follower:
         self._parts = parts
         self._epoch_steps = epoch_steps
         self._skips = Skips(0)
+        self._hooks = StepHooks(0)
+        self._replayer = Replayer()
+        self._tokens_seen = TokenCount(0)
+        self._follows_hooks = trainer is not None and parts.method._role.context.traits.skips_in_epochs
+        """Whether the method skips steps, so that `begin_step` and `end_step` wrap the Trainer's calls of all callbacks."""
         self._steps_in_epoch = 0
         self.missed = 0
         """The number of the run's steps that this peer has skipped because other peers have made them."""
@@ -40,7 +85,7 @@ class Follower:
         return Stepping(make_pacer, args.gradient_accumulation_steps, redraws=True, best=best)
 
     def patch(self) -> Applied:
-        return Applied()
+        return PATCHES.apply("hooks of steps", self._trainer, self) if self._follows_hooks else Applied()
 
     def begin(self, args: Any, state: Any, evaluated_at: int | None) -> bool:
         """Moves the Trainer to the run's step after the join, and returns whether this peer has missed an evaluation.
@@ -49,9 +94,11 @@ class Follower:
         None."""
         self._steps_in_epoch = state.global_step % max(1, self._epoch_steps)
         self._skips = Skips(self._peer.steps)
+        self._hooks = StepHooks(self._peer.steps)
+        self._tokens_seen = TokenCount(state.num_input_tokens_seen)
         has_missed = self._has_evaluation_since(args, state, state.global_step if evaluated_at is None else evaluated_at)
         self._peer.run_ahead((self._peer.steps - state.global_step) * args.gradient_accumulation_steps)
-        self._take_step(state)
+        self._take_step(args, state)
         return has_missed
 
     def _has_evaluation_since(self, args: Any, state: Any, step: int) -> bool:
@@ -63,22 +110,40 @@ class Follower:
         if (epoch := private.present_epoch()) is not None:
             self._parts.data.note_epoch(epoch)
 
-    def after_step(self, args: Any, state: Any, control: Any) -> None:
-        """Makes the participant's step.
+    def after_step(self, args: Any, state: Any) -> None:
+        """Makes the participant's step, unless `end_step` has made it."""
+        if not self._follows_hooks:
+            self._step(args, state)
+
+    def begin_step(self, trainer: Any, begin: Callable[..., Any], /, *arguments: Any, **named: Any) -> Any:
+        """Wraps `on_step_begin` of all callbacks, so that none sees a step number twice."""
+        handler = trainer.callback_handler
+        due = handler.callbacks if self._hooks.begin() else self._of_real_steps()
+        return _call_only(handler, due, lambda: begin(*arguments, **named))
+
+    def end_step(self, trainer: Any, end: Callable[..., Any], args: Any, state: Any, control: Any, **named: Any) -> Any:
+        """Wraps `on_step_end` of all callbacks. It first makes the participant's step, and shows them the steps up to the run's.
 
         The Trainer then logs, evaluates, saves or ends its epoch if a skipped step would have done so."""
-        skipped = self._step(state)
-        if not self._parts.method._role.context.traits.skips_in_epochs:
-            return
-        if self._trainer is not None:
-            self._replay(self._trainer.callback_handler.callbacks, skipped, args, state, control)
+        skipped = self._step(args, state)
+        calls = self._hooks.reach(state.global_step)
+        self._replay(calls[:-1], args, state, control)
+        self._follow_epoch(skipped, args, state, control)
+        handler = trainer.callback_handler
+        due = handler.callbacks if calls else self._of_real_steps()
+        return _call_only(handler, due, lambda: end(args, state, control, **named))
+
+    def _of_real_steps(self) -> list[Any]:
+        return [one for one in self._trainer.callback_handler.callbacks if one is self._callback or not wants_replay(one)]
+
+    def _follow_epoch(self, skipped: Skipped, args: Any, state: Any, control: Any) -> None:
         if self._epoch_steps and self.missed:
             state.epoch = skipped.run_step / self._epoch_steps
             if skipped.run_step // self._epoch_steps > (skipped.own_step - 1) // self._epoch_steps:
                 control.should_epoch_stop = True
                 self._parts.data.cut_epoch(max(0, self._epoch_steps - self._steps_in_epoch) * args.gradient_accumulation_steps)
 
-    def end_epoch(self, state: Any, control: Any) -> bool:
+    def end_epoch(self, args: Any, state: Any, control: Any) -> bool:
         """Notes the end of an epoch.
 
         Returns whether the run can have ended since the last step, so that the caller must check that."""
@@ -89,30 +154,45 @@ class Follower:
         """Synchronizes this peer's model with the run. Call it before an evaluation."""
         self._peer.synchronize()
 
-    def _step(self, state: Any) -> Skipped:
+    def _batches_of_step(self, args: Any) -> tuple[int, float]:
+        """Returns how many batches of the last step this peer has computed, and how many it has left to other peers."""
+        return args.gradient_accumulation_steps, 0
+
+    def _step(self, args: Any, state: Any) -> Skipped:
+        self._tokens_seen.follow(state, *self._batches_of_step(args))
         if self._peer.in_run:
             self._peer.step(private.loss_of(self._trainer))
-        self._take_step(state)
+        self._take_step(args, state)
         self._steps_in_epoch += 1
         return self._skips.take(self._peer.steps)
 
-    def _take_step(self, state: Any) -> None:
+    def _take_step(self, args: Any, state: Any) -> None:
         """Sets the Trainer's step to the run's."""
         missed = self._peer.steps - state.global_step
         state.global_step += missed
         self.missed += missed
+        self._tokens_seen.follow(state, 0, missed * args.gradient_accumulation_steps)
         private.skip_steps(self._trainer, missed)
 
-    def _replay(self, callbacks: list[Any], skipped: Skipped, args: Any, state: Any, control: Any) -> None:
-        if skipped.steps <= 0:
-            return
+    def _replay(self, calls: list[Call], args: Any, state: Any, control: Any) -> None:
+        """Makes calls of `on_step_begin` and `on_step_end` that the Trainer will not make. Their requests add up in `control`."""
         handler = self._trainer.callback_handler
-        counting = [one for one in callbacks if one is self._callback or counts_steps(one, STEP_END)]
+        present = state.global_step, state.epoch
+        requested = set()
 
-        def call(callback: Any, hook: str, step: int) -> None:
-            state.global_step = step
-            with replaced(handler, "callbacks", [callback]):
-                handler.call_event(hook, args, state, control)
+        def make(callback: Any, number: int, call: Call) -> None:
+            state.global_step = call.step
+            state.epoch = call.step / self._epoch_steps if self._epoch_steps else state.epoch
+            if callback is owners[0] and not call.is_end:
+                requested.update(flag for flag in _FLAGS_OF_A_STEP if getattr(control, flag))
+                vars(control).update(dict.fromkeys(_FLAGS_OF_A_STEP, False))
+            hook = "on_step_end" if call.is_end else "on_step_begin"
+            _call_only(handler, [callback], lambda: handler.call_event(hook, args, state, control))
 
-        replay_steps(counting, self._callback, STEP_END, skipped.own_step, skipped.run_step, call)
-        state.global_step = skipped.run_step
+        owners = [one for one in handler.callbacks if one is not self._callback and wants_replay(one)]
+        self._replayer.replay(calls, owners, make)
+        state.global_step, state.epoch = present
+        vars(control).update(dict.fromkeys(requested, True))
+        if calls:
+            # A hook can add to the gradient of its step, and a skipped step has no update that would clear it.
+            self._trainer.model.zero_grad()
