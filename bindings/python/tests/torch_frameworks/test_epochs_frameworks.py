@@ -4,7 +4,6 @@ import collections
 import csv
 import itertools
 import time
-import warnings
 
 import frameworks
 import lightning
@@ -56,6 +55,8 @@ def with_transformers(notes, folder, resumes=False, per_step=2, **settings):
                 notes.paired.append(state.global_step)
 
     class Each(transformers.TrainerCallback):
+        pccl_replay = False
+
         def on_step_end(self, args, state, control, **_):
             notes.calls += 1
 
@@ -111,6 +112,8 @@ def with_lightning(notes, folder, resumes=False, **settings):
                 notes.paired.append(trainer.global_step)
 
     class Each(lightning.Callback):
+        pccl_replay = False
+
         def on_train_batch_end(self, *_):
             notes.calls += 1
 
@@ -243,18 +246,27 @@ def test_module_that_accumulates_itself_makes_all_epochs(master):
     assert all(index in (0, before + 1) for (before, _), (index, _) in itertools.pairwise(first.rates))
 
 
-def with_batch_of_its_own(number, master, folder):
+def with_batch_of_its_own(number, master, folder, has_begun, is_refused):
+    class Waits(transformers.TrainerCallback):
+        def on_step_end(self, *_, **__):
+            has_begun.set()
+            is_refused.wait(0.5)
+
     arguments = transformers.TrainingArguments(
         folder / str(number), num_train_epochs=1, per_device_train_batch_size=2 + 2 * number, use_cpu=True, report_to=[],
         eval_strategy="steps", eval_steps=20, save_steps=20, load_best_model_at_end=True,
     )  # fmt: skip
-    callbacks = [pccl.torch.TransformersCallback(share_epochs=True, master=master, min_peers=2)]
-    with warnings.catch_warnings(record=True) as seen:
-        warnings.simplefilter("always")
-        transformers.Trainer(frameworks.Net(), arguments, train_dataset=ROWS, eval_dataset=ROWS[:2], callbacks=callbacks).train()
-    return [str(one.message) for one in seen if "another best model" in str(one.message)]
+    callbacks = [Waits(), pccl.torch.TransformersCallback(share_epochs=True, master=master)]
+    trainer = transformers.Trainer(frameworks.Net(), arguments, train_dataset=ROWS, eval_dataset=ROWS[:2], callbacks=callbacks)
+    if number == 0:
+        return trainer.train().global_step
+    assert has_begun.wait(60)
+    with pytest.raises(ValueError, match="another best model.* 0.645 epochs.* 0.328"):
+        trainer.train()
+    is_refused.set()
+    return trainer.state.global_step
 
 
-def test_machines_that_validate_at_different_places_are_warned(master, tmp_path):
-    [text] = itertools.chain(*frameworks.in_processes(2, with_batch_of_its_own, master, tmp_path))
-    assert "0.328" in text and "0.645" in text
+def test_machine_that_validates_at_other_places_is_refused(master, tmp_path):
+    events = frameworks.processes().Event(), frameworks.processes().Event()
+    assert frameworks.in_processes(2, with_batch_of_its_own, master, tmp_path, *events) == [61, 0]

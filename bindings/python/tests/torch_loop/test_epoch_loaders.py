@@ -82,11 +82,6 @@ def test_difference_names_its_likely_cause(make, words):
     assert words in found and bool(words) == bool(found)
 
 
-def test_other_data_give_one_warning(master, recwarn):
-    scripts = together(master, Script(data.DataLoader(EACH, 8), epochs=1), Script(data.DataLoader(EACH[::-1], 8), epochs=1))
-    assert sum("data set differs" in str(one.message) for one in recwarn) == 1 and scripts[0].models == scripts[1].models
-
-
 class Records(data.Dataset):
     """Gives its next record, whatever the index."""
 
@@ -100,9 +95,8 @@ class Records(data.Dataset):
         return self.take(self.source)
 
 
-def test_only_the_loader_reads_the_programs_data_set(master, tmp_path):
-    records = iter(EACH)
-    loader = data.DataLoader(data.Subset(Records(None, lambda _: next(records)), EACH), 8)
+def test_only_the_loader_reads_the_programs_records(master, tmp_path):
+    loader = data.DataLoader(data.Subset(Records(iter(EACH), next), EACH), 8)
     assert samples([Script(loader, epochs=1).train(master, checkpoint_dir=tmp_path)], 0) == EACH
 
 

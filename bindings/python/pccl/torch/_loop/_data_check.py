@@ -1,6 +1,6 @@
-"""Computes fingerprints of a data set, so that peers that share epochs can check that they have the same data.
+"""Computes fingerprints of a data set, which checkpoints and autosaves store. `_samples` compares the data of two peers.
 
-A difference or a failure never stops a peer. `describe_data` runs no code of the program's data set, because reading a sample can
+`describe_data` runs no code of the program's data set, because reading a sample can
 have a side effect, such as consuming a record.
 """
 
@@ -74,12 +74,12 @@ def _fields_of(sample: Any) -> list[float]:
     return []
 
 
-def _is_container(thing: Any) -> bool:
+def is_container(thing: Any) -> bool:
     """Returns whether `thing` is a plain container, whose items can be read without running any of the user's code."""
     if type(thing) in (Subset, ConcatDataset):
-        return all(map(_is_container, thing.datasets if type(thing) is ConcatDataset else [thing.dataset]))
+        return all(map(is_container, thing.datasets if type(thing) is ConcatDataset else [thing.dataset]))
     if type(thing) is TensorDataset:
-        return all(map(_is_container, thing.tensors))
+        return all(map(is_container, thing.tensors))
     if type(thing) is getattr(sys.modules.get("datasets"), "Dataset", None):
         return bool(thing.format["type"] != "custom")
     return type(thing) in (list, tuple, range, dict, torch.Tensor) or type(thing).__module__ == "numpy"
@@ -109,14 +109,14 @@ def _samples_in(container: Any) -> list[list[float]]:
 
 def _tables_of(dataset: Any, depth: int = 0) -> Iterator[Any]:
     """Yields the containers in which a data set keeps one item per sample, such as its list of file names."""
-    if _is_container(dataset):
+    if is_container(dataset):
         yield dataset
     elif isinstance(dataset, list):
         yield list.copy(dataset)
     elif depth < _MOST_WRAPPERS:
         attributes = [value for _, value in sorted(getattr(dataset, "__dict__", {}).items())]
         for one in dataset.datasets if isinstance(dataset, ConcatDataset) else attributes:
-            if isinstance(one, Dataset) or (_is_container(one) and length_of(one) == length_of(dataset)):
+            if isinstance(one, Dataset) or (is_container(one) and length_of(one) == length_of(dataset)):
                 yield from _tables_of(one, depth + 1)
 
 
@@ -140,7 +140,7 @@ def describe_data(loader: Any, most_printed: float = 100_000) -> dict[str, Any]:
     # The fingerprint stays incomplete if the data set cannot be read this way, for example if its keys are not numbers.
     with contextlib.suppress(Exception):
         described["subsets"] = _subsets_of(loader.dataset, most_printed)
-        if _is_container(dataset := _base_of(loader)):
+        if is_container(dataset := _base_of(loader)):
             described["samples"] = _samples_in(dataset)
         else:
             described["numbers"] = _numbers_of(dataset)
@@ -149,7 +149,7 @@ def describe_data(loader: Any, most_printed: float = 100_000) -> dict[str, Any]:
     return described
 
 
-def _stand_in(thing: Any) -> Any:
+def stand_in(thing: Any) -> Any:
     """Returns a copy of a data set with its own attributes and lists, so that reading the copy leaves the original unchanged.
 
     An object that cannot be copied safely is returned itself. Raises ValueError if the data set holds an iterator or a queue,
@@ -157,11 +157,11 @@ def _stand_in(thing: Any) -> Any:
     if isinstance(thing, Iterator) or hasattr(type(thing), "get_nowait"):
         raise ValueError("a reading would take samples from the program")
     if type(thing) in (list, collections.deque):
-        return type(thing)(map(_stand_in, thing) if thing and isinstance(thing[0], Dataset) else thing)
+        return type(thing)(map(stand_in, thing) if thing and isinstance(thing[0], Dataset) else thing)
     is_of_python = hasattr(thing, "__dict__") and inspect.isfunction(getattr(type(thing), "__getitem__", None))
-    if _is_container(thing) or not is_of_python or not (isinstance(thing, Dataset) or type(thing).__base__ is object):
+    if is_container(thing) or not is_of_python or not (isinstance(thing, Dataset) or type(thing).__base__ is object):
         return thing
-    attributes = {name: _stand_in(value) for name, value in vars(thing).items()}
+    attributes = {name: stand_in(value) for name, value in vars(thing).items()}
     # A copy would close the original's files in `__del__`. The copy of a list or a dictionary would lack its items.
     if hasattr(type(thing), "__del__") or isinstance(thing, list | dict):
         return thing
@@ -176,11 +176,11 @@ def read_data(loader: Any) -> dict[str, Any]:
     readings differ. If the loader has workers, a worker process reads the samples, because a data set can open files that later
     workers must not inherit."""
     described = {name: one for name, one in describe_data(loader, math.inf).items() if name in ("subsets", "samples")}
-    if _is_container(loader.dataset):
+    if is_container(loader.dataset):
         return described
     workers = {"num_workers": 1, "timeout": _LIMIT_S, "multiprocessing_context": loader.multiprocessing_context}
     with contextlib.suppress(Exception), process_seeded(0), torch.device("cpu"):
-        dataset = _stand_in(_base_of(loader))
+        dataset = stand_in(_base_of(loader))
         settings = workers if loader.num_workers else {}
         read = list(DataLoader(dataset, None, sampler=2 * _places(len(dataset)), collate_fn=_fields_of, **settings))
         described["samples"] = [one[:_SAMPLES] if one[:_SAMPLES] == one[_SAMPLES:] else [] for one in _by_field(read)]
@@ -195,12 +195,19 @@ def hash_of(described: dict[str, Any]) -> int:
     return zlib.crc32(" ".join(f"{value:.2g}" for field in fields for value in field).encode())
 
 
-def difference(own: dict[str, Any], other: dict[str, Any]) -> str:
-    """Compares the fingerprints of two data sets. Returns the likely cause of a difference with advice, or "" if none is seen."""
+def difference_of_subsets(own: dict[str, Any], other: dict[str, Any]) -> str:
+    """Compares the indices of the subsets in two fingerprints. Returns the difference with advice, or "" if there is none."""
     for subset, theirs in zip(own["subsets"], other["subsets"], strict=False):
         if subset != theirs and len(subset) == len(theirs):
             effect = "so the run can train on this peer's validation data" if subset[0] != theirs[0] else "in their order"
             return f"the indices of its subset differ, {effect}. Give the split a seed, as with random_split(generator=...)"
+    return ""
+
+
+def difference(own: dict[str, Any], other: dict[str, Any]) -> str:
+    """Compares the fingerprints of two data sets. Returns the likely cause of a difference with advice, or "" if none is seen."""
+    if cause := difference_of_subsets(own, other):
+        return cause
     fields = [both for kind in ("samples", "tables") for both in zip(own.get(kind, []), other.get(kind, []), strict=False)]
     pairs = [pair for both in fields for pair in zip(*both, strict=False)]
     if all(math.isclose(*pair, rel_tol=1e-2) for pair in pairs):

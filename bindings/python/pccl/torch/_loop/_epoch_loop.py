@@ -12,18 +12,20 @@ from typing import Any
 import torch
 
 from ..._serving import _tell
+from .._base._launcher import refusal
 from .._directory._snapshot import set_aside
 from .._model import local_part
 from .._state._program_state import Scope
 from .._trainer import TrainerStatus
 from .._training._record import Phase, Position, StopCause, WeightUnit
-from ._data_check import change_since, describe_data, difference, hash_of
+from ._data_check import change_since, describe_data, difference_of_subsets, hash_of
 from ._life import Event, Place
 from ._loop_state import Loop
 from ._parts import Parts, Stepping
 from ._progress_check import ProgressCheck
 from ._repetition import Repetition
 from ._restore import Plan, epoch_after_return
+from ._samples import Samples, differing_field, read_samples
 
 
 class EpochLoop(Loop):
@@ -45,7 +47,8 @@ class EpochLoop(Loop):
         checkpoint."""
         self._data_seen: dict[str, Any] = {}
         """The fingerprint of this peer's data set, from `describe_data`."""
-        program.add("data", Scope.RUN, lambda: me._data_seen, lambda other: me._compare_data(other))
+        self._samples: Samples = {}
+        program.add("data", Scope.RUN, lambda: {"subsets": me._data_seen["subsets"], "samples": me._samples})
         program.add("data_seen", Scope.PEER, lambda: json.dumps(me._data_seen))
         self._repetition: Repetition | None = None
         self._check: ProgressCheck | None = None
@@ -74,9 +77,23 @@ class EpochLoop(Loop):
         and exits within the repetition would do so again at each restart."""
         return self._describe(self._steps) | ({"is_open": False} if self._life.repeats or self._stepping else {})
 
-    def _compare_data(self, other: dict[str, Any]) -> None:
-        if other and (cause := difference(self._data_seen, other)):
-            warnings.warn(f"this peer's data set differs from a member's: {cause}", stacklevel=7)
+    def _compare_data(self) -> None:
+        """Refuses to share epochs with a member whose data differ. The first process of each machine speaks for its data."""
+        cause = ""
+        if self._data.varies and (other := self._received.parts.get("data")):
+            cause = difference_of_subsets(self._data_seen, other)
+            if not cause and (field := differing_field(self._samples, other["samples"])):
+                cause = (
+                    f"{field} has other values at the same indices. Copy the same data to each machine, sort lists of files and "
+                    "labels, and seed splits"
+                )
+        if cause := self._role.readers.gather(cause)[0]:
+            raise refusal(
+                ValueError(
+                    f"this machine cannot share the run's epochs, because its data differ from a member's: {cause}. Machines "
+                    "whose data are meant to differ need different_data"
+                )
+            )
 
     @property
     def length(self) -> int:
@@ -136,7 +153,10 @@ class EpochLoop(Loop):
 
     def _hash_data(self) -> int:
         if not self._data_seen:
-            self._data_seen = describe_data(getattr(self._shared.loader, "base_dataloader", self._shared.loader))
+            loader = getattr(self._shared.loader, "base_dataloader", self._shared.loader)
+            self._data_seen = describe_data(loader)
+            if self._data.varies and self._role.readers.place()[0] == 0:
+                self._samples = read_samples(loader)
             self._shared.compare_processes(self._data_seen)
         return hash_of(self._data_seen)
 
@@ -178,6 +198,8 @@ class EpochLoop(Loop):
         return run, Position(count, count, sent["step"], sent["epoch"], sent["is_open"] and validates)
 
     def _seek(self, count: int, plan: Plan) -> None:
+        self._compare_data()
+        self._compare_validations()
         shared = self._shared
         source = self._saved
         self._pacer.recount(source["counts"] if source and shared.fits_schedule(source) else None)
@@ -192,16 +214,16 @@ class EpochLoop(Loop):
         self._enter(plan.epoch, source or self._describe(self._steps))
         self.report(Event.OWE if plan.epoch < shared.run_epoch else Event.ENTER)
         self._pacer.begin(None)
-        self._compare_validations()
 
     def _compare_validations(self) -> None:
         own = self._stepping.validation_interval if self._stepping else 0.0
         other = self._received.parts.get("validation interval", own)
         if own and other and not math.isclose(own, other, rel_tol=0.02):
-            warnings.warn(
-                f"this peer can export another best model than the others: it validates every {own:.3g} epochs, and a member "
-                f"every {other:.3g}. Validate at the end of each epoch, or give all machines the same total batch size",
-                stacklevel=7,
+            raise refusal(
+                ValueError(
+                    f"this machine would export another best model than the others: it validates every {own:.3g} epochs, and a "
+                    f"member every {other:.3g}. Validate at the end of each epoch, or give all machines the same total batch size"
+                )
             )
 
     def _take_schedule(self) -> dict[str, Any]:
