@@ -4,6 +4,7 @@ import functools
 import random
 import threading
 import time
+import warnings
 from unittest import mock
 
 import pytest
@@ -82,24 +83,31 @@ def test_schedule_of_a_later_phase_or_of_epochs_waits():
     assert [*lags(lambda one: lr_scheduler.LambdaLR(one, calls), range(40))][-1] == 200 and calls.call_count == 1
 
 
-def test_slow_peer_names_the_missing_scheduler_and_its_unread_data(master, capfd):
+def test_scheduler_that_was_not_passed_is_refused(master):
+    optimizer = torch.optim.SGD((model := nn.Linear(2, 2)).parameters(), 1)
+    scheduler = lr_scheduler.ExponentialLR(optimizer, 0.9)
+    with pytest.raises(ValueError, match="does not have the scheduler ExponentialLR"):
+        Participant(AutoDiLoCo, model, optimizer=optimizer, master=master).join()
+    # A loop that computes its rate can keep its base rate under the key that schedulers use.
+    del scheduler
+    assert "initial_lr" in optimizer.param_groups[0]
+    with warnings.catch_warnings(action="error"), Participant(AutoDiLoCo, model, optimizer=optimizer, master=master) as peer:
+        peer.step()
+
+
+def test_slow_peer_names_its_unread_data(master, capfd):
     def live(pause_s):
         optimizer = torch.optim.SGD((model := nn.Linear(2, 2)).parameters(), 1)
-        scheduler = lr_scheduler.ExponentialLR(optimizer, 0.9) if pause_s > 0.01 else None
         parts = {"optimizer": optimizer, "loader": DataLoader(range(100)), "vary_data": False}
         with Participant(AutoDiLoCo, model, total_steps=100, master=master, min_peers=2, **parts) as peer:
             read = 0
             for _ in peer.batches():
                 time.sleep(pause_s)
                 read += 1
-                if scheduler:
-                    scheduler.step()
                 peer.step()
         return read
 
-    with pytest.warns(UserWarning, match="Pass it as scheduler=") as caught:
-        _, read = all_at_once(lambda: live(0.01), lambda: live(0.06))
-    assert sum("scheduler=" in str(one.message) for one in caught) == 1
+    _, read = all_at_once(lambda: live(0.01), lambda: live(0.06))
     assert f"has not read {100 - read} % of its data" in capfd.readouterr().err
 
 

@@ -367,7 +367,7 @@ class Loop:
             self._take_best()
         self._frozen.begin()
         self._seek(count, plan)
-        self._warn_of_missing()
+        self._refuse_missing()
         # If the run is younger than the warm-up, a newcomer skips a part of its warm-up. The members' first updates are as large
         # as those of a fresh optimizer, and would be treated as outliers beside smaller ones.
         young = max(0, warmup_steps - self._steps) if self._role.context.traits.applies_on_arrival else 0
@@ -402,8 +402,8 @@ class Loop:
             self._take_objects()
             self._take_best()
 
-    def _warn_of_missing(self) -> None:
-        self._pacer.warn_of_missing([*self._schedules._wrapped(), *self._registered.things.values()])
+    def _refuse_missing(self) -> None:
+        self._pacer.refuse_missing([*self._schedules._wrapped(), *self._registered.things.values()])
 
     # ---- Steps
 
@@ -441,7 +441,7 @@ class Loop:
         self._data.check_use()
         self._final_model.forget()
         self._pacer.note_step(self._span, self._due)
-        self._warn_of_missing()
+        self._refuse_missing()
         if self._role.context.traits.counts_samples and ((weight := self._weigh_step())[0] or samples):
             self._role.program.step_weight = (float(samples), WeightUnit.SAMPLES) if samples else weight
         status, step = self._after_step(self._method.step())

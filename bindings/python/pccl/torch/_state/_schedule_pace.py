@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import copy
 import functools
+import gc
 import math
 import statistics
 import sys
@@ -18,6 +19,7 @@ from dataclasses import dataclass, field
 from fractions import Fraction
 from typing import Any
 
+from .._base._launcher import refusal
 from ._schedule import Updates, advance, has_length, other_schedulers, set_entry, steps_by_itself, steps_per_step, unwrapped
 
 _MOST_RESTS = 3
@@ -291,17 +293,25 @@ class Pacer:
             self._has_warned = True
             warnings.warn(f"this peer's learning rate can differ from the run's: {cause}. {remedy}", stacklevel=6)
 
-    def warn_of_missing(self, known: list[Any]) -> None:
-        """Warns if the optimizers have a scheduler that is not among the `known` objects.
+    def refuse_missing(self, known: list[Any]) -> None:
+        """Raises if the optimizers have a scheduler that is not among the `known` objects, because it would miss skipped steps.
 
         It searches at the first call, and again when a new scheduler has left "initial_lr" in a parameter group."""
         marked = sum("initial_lr" in group for group in self.groups())
         if self._is_stated or marked == self._marked:
             return
-        names = [type(one).__name__ for one in other_schedulers(self._optimizers, known)]
         self._marked = marked
-        if names or (marked and self._watches_rates and not any(hasattr(one, "optimizer") for one in known)):
-            self.warn(f"Participant does not have the scheduler {' and '.join(names)}".rstrip(), "Pass it as scheduler=")
+        if not other_schedulers(self._optimizers, known):
+            return
+        # A scheduler that the program has dropped can wait for the garbage collector.
+        gc.collect()
+        if names := " and ".join(type(one).__name__ for one in other_schedulers(self._optimizers, known)):
+            raise refusal(
+                ValueError(
+                    f"the learning rate would fall behind the run's: Participant does not have the scheduler {names}. Pass it as "
+                    "scheduler=, or to peer.register if the program moves it to peer.steps itself"
+                )
+            )
 
     @contextlib.contextmanager
     def without_effect(self, epoch: int) -> Iterator[None]:
