@@ -14,7 +14,6 @@ import torch.distributed as dist
 from ._base._streams import device_types
 from ._base._torch_private import group_tables
 from ._process_group._accelerate import accept_name
-from ._process_group._quantization import warn_of_default_group
 from ._process_group._succession import give_signs
 
 _module: ModuleType | None = None
@@ -43,7 +42,10 @@ def _create(options: Any, settings: Any) -> Any:
         raise TypeError(f"invalid argument: pg_options is of type {type(settings).__name__}. Pass pccl.torch.ProcessGroupOptions, or None")
     settings = copy.copy(settings)  # the program can pass the same object to another group
     if settings.quantization is not None and not dist.is_initialized():
-        warn_of_default_group()
+        raise ValueError(
+            "invalid argument: the default process group cannot quantize, because libraries also average weights in it. "
+            "Pass these options to the group of the gradients: see 'Send fewer bits' in docs/training/torch-distributed.md"
+        )
     settings._timeout = limit
     settings.deferred = settings.deferred or getattr(options, "enable_reconfigure", False)
     settings._reconfigures = settings._reconfigures or settings.deferred

@@ -76,14 +76,13 @@ def test_recipe_sends_fewer_bytes_for_the_same_loss(recipe):
     assert in_processes(ranks, Compare(recipe), size=0) == [0] * ranks
 
 
-def test_option_on_the_default_group_warns_once():
+def test_option_on_the_default_group_is_refused():
     assert in_processes(2, _quantize_everything, size=0) == [0, 0]
 
 
 def _quantize_everything(rank, store):
     options = pccl.torch.ProcessGroupOptions(quantization=pccl.QuantizationOptions("INT8", "BLOCK_SCALE"))
-    with warnings.catch_warnings(record=True) as shown:
-        warnings.simplefilter("always")
+    with pytest.raises(ValueError, match="default process group cannot quantize"):
         start(rank, store, 2, pg_options=options)
-        dist.barrier(dist.new_group(pg_options=options))
-    assert sum("averaged weights" in str(one.message) for one in shown) == 1
+    start(rank, store, 2)
+    dist.barrier(dist.new_group(pg_options=options))
