@@ -5,14 +5,17 @@
 #include <pccl/pccl.h>
 
 #include "api/listen_address.h"
+#include "base/state_folder.h"
 #include "base/time.h"
 #include "common/command_line.h"
 #include "common/names.h"
 #include "common/say.h"
+#include "common/secret_output.h"
 #include "ha/lead.h"
 #include "master_options.h"
 #include "master_tokens.h"
 #include "status/service.h"
+#include "tls/join_file.h"
 #include "tls/private_file.h"
 #include "tls/secrets.h"
 
@@ -53,6 +56,7 @@ When it is ready it prints a line that ends with its address, and then the join 
     PCCL_MASTER=pccl://203.0.113.7:48148/K1.<hash>.<secret>
 Set that variable for the peers. Peers of this user on this machine need nothing: they find the string by themselves.
 The string is a secret: whoever has it can join and read the weights. --token-file FILE writes it to a file instead.
+If the output is no terminal, the string goes to a file of mode 0600, whose path is printed; PCCL_PRINT_JOIN_STRING=1 prints it.
 With a journal, the keys of the run are next to it in FILE.keys, and the string stays the same after a restart.
 
 It ends on SIGINT (Ctrl-C) or SIGTERM. If it is started again with the same journal, even after a crash, it continues the run.
@@ -158,8 +162,10 @@ struct Destroy {
 };
 
 /// Prints the address, the join string and the page's URL, if there is one. False: the join string cannot be written to the
-/// requested file. Scripts of all releases read these lines: the first ends with the address, and new lines come last.
-bool announce(const pcclMasterInstance_t *master, const std::string &address, const std::string &url, const Options &options) {
+/// requested file. `join_file` is set if the string goes to a file of this program's choice.
+bool announce(const pcclMasterInstance_t *master, const pccl::SocketAddress &listen, const std::string &url,
+              const Options &options, std::unique_ptr<pccl::tls::JoinFile> &join_file) {
+    const std::string address = to_string(listen);
     std::size_t length = 0;
     static_cast<void>(pcclMasterGetJoinString(master, nullptr, 0, &length));
     std::string join(length + 1, '\0');
@@ -175,6 +181,18 @@ bool announce(const pcclMasterInstance_t *master, const std::string &address, co
             return false;
         }
         access = "connections use TLS; peers join with PCCL_MASTER_FILE=" + options.token_file;
+    } else if (!may_print_join_string()) {
+        const auto create_in = [&](const std::string &folder) {
+            return pccl::tls::JoinFile::create(folder.empty() ? "" : folder + "/announced", listen.port, join, listen.ip);
+        };
+        auto made = create_in(pccl::state_folder());
+        if (!made) made = create_in(pccl::temporary_state_folder());
+        if (!made) {
+            tell(made.error().what + ". Pass --token-file, or set PCCL_PRINT_JOIN_STRING=1 to print the string");
+            return false;
+        }
+        join_file = std::move(*made);
+        access = "connections use TLS; peers join with PCCL_MASTER_FILE=" + join_file->path();
     } else {
         lines += "  PCCL_MASTER=" + join + "\n";
         access = "connections use TLS; peers on other machines join with the variable above";
@@ -321,7 +339,8 @@ int serve(const Options &options) {
         tell("--http: " + status.error().what);
         return kExitFailure;
     }
-    if (!announce(handle, to_string(*listen), *status ? (*status)->url() : "", options)) return kExitFailure;
+    std::unique_ptr<pccl::tls::JoinFile> join_file;
+    if (!announce(handle, *listen, *status ? (*status)->url() : "", options, join_file)) return kExitFailure;
 
     while ((signal = sys::next_request(true)) == sys::Request::reload) {
         if (pcclMasterReloadCertificates(handle) != pcclSuccess) failed();

@@ -173,7 +173,8 @@ class Lab:
                 os._exit(126)
 
         try:
-            child = subprocess.Popen(command, preexec_fn=enter, env={**self.environment(host), **(env or {})}, **popen)
+            variables = {"PCCL_PRINT_JOIN_STRING": "1", **self.environment(host), **(env or {})}
+            child = subprocess.Popen(command, preexec_fn=enter, env=variables, **popen)
         except OSError as error:
             raise LabError(f"{command[0]}: {error.strerror}") from error
         self.children.append(child)

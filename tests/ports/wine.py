@@ -104,6 +104,7 @@ class Process:
 
 
 def master(system, journal, port=0):
+    os.environ["PCCL_PRINT_JOIN_STRING"] = "1"
     process = Process(system, "pccl-master", "--listen", f"127.0.0.1:{port}", "--journal", journal, "--no-http")
     os.environ["PCCL_MASTER"] = process.find(r"PCCL_MASTER=(\S+)\s")
     process.port = process.find(r"listening on \S+:(\d+)")

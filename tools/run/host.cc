@@ -21,7 +21,10 @@
 #include "base/state_folder.h"
 #include "common/child.h"
 #include "common/say.h"
+#include "common/secret_output.h"
+#include "run/typed.h"
 #include "status/keep_text.h"
+#include "system/files.h"
 
 namespace pccl::tools {
 namespace {
@@ -52,6 +55,17 @@ std::string for_shell(const std::vector<std::string> &words) {
         line += needs_quotes ? " '" + std::regex_replace(word, std::regex("'"), "'\\''") + "'" : " " + word;
     }
     return line;
+}
+
+/// The values of the variables before a command can be secrets. The shell of another machine must have its own.
+std::string masked_for_shell(const std::vector<std::string> &command) {
+    std::string line;
+    auto word = command.begin();
+    for (; word != command.end() && is_assignment(*word); ++word) {
+        const std::string name = word->substr(0, word->find('='));
+        line.append(" ").append(name).append("=\"${").append(name).append(":?}\"");
+    }
+    return line + for_shell({word, command.end()});
 }
 
 /// The first address of a join string, as this machine resolves it. "": it does not.
@@ -126,6 +140,7 @@ bool Host::serves() const { return !locked(stem_ + ".out"); }
 
 void Host::keep(const std::vector<std::string> &command, const Fd &announcement) const {
     ::setsid();
+    ::setenv(kPrintJoinString, "1", 1);  // the output goes to a file that only this user can read
     const Fd nothing(::open("/dev/null", O_RDWR | O_CLOEXEC));
     for (const int stream : {STDIN_FILENO, STDOUT_FILENO, STDERR_FILENO})
         ::dup2(nothing.get(), stream);
@@ -155,10 +170,20 @@ void Host::keep(const std::vector<std::string> &command, const Fd &announcement)
 
 void Host::announce(const std::vector<std::string> &options, const std::vector<std::string> &command) const {
     const std::string join = word_at(output_, "pccl://");
-    std::printf("pccl-run: start this on each other machine. Whoever has the line can read the weights.\n"
-                "  pccl-run%s --master '%s'%s\npccl-run: the run is shown at %s and the master's log is %s.log\n",
-                for_shell(options).c_str(), join.c_str(), for_shell(command).c_str(), word_at(output_, "http://").c_str(),
-                stem_.c_str());
+    std::string advice_on_secret = "Whoever has the line can read the weights.";
+    std::string master = " --master '" + join + "'";
+    if (!join.empty() && !may_print_join_string()) {
+        const std::string file = stem_ + ".token";
+        const Fd token(::open(file.c_str(), O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600));
+        if (!token || !sys::write_all(token.get(), (join + "\n").data(), join.size() + 1))
+            throw std::runtime_error("--host cannot write " + file + ". Set XDG_STATE_HOME to a folder with room");
+        advice_on_secret = "First copy its token file there, with mode 0600. Whoever has that file can read the weights.";
+        master = for_shell({"--token-file", file});
+    }
+    std::printf("pccl-run: start this on each other machine. %s\n"
+                "  pccl-run%s%s%s\npccl-run: the run is shown at %s and the master's log is %s.log\n",
+                advice_on_secret.c_str(), for_shell(options).c_str(), master.c_str(), masked_for_shell(command).c_str(),
+                word_at(output_, "http://").c_str(), stem_.c_str());
     std::fflush(stdout);
     const std::string advice =
         ". Pass one that they reach as --host=ADDRESS, or use Tailscale or an SSH tunnel (docs/start/share.md)";

@@ -17,12 +17,14 @@ inline bool is_plain_address(const std::string &word) {
     return word.size() < 300 && std::regex_match(word, std::regex(R"([\d.]+|localhost|\[[\w:.%]+\](:\d+)?|[\w.-]*:\d+)"));
 }
 
+/// Whether a word has the form NAME=VALUE, with which a shell sets a variable.
+inline bool is_assignment(const std::string &word) {
+    const std::string name = word.substr(0, word.find('='));
+    return name.size() < std::min<std::size_t>(word.size(), 300) && std::regex_match(name, std::regex(R"([A-Za-z_]\w*)"));
+}
+
 /// Sets the variables that precede a command, as a shell does. Returns the command without them.
 inline std::vector<std::string> export_variables(const std::vector<std::string> &command) {
-    const auto is_assignment = [](const std::string &word) {
-        const std::string name = word.substr(0, word.find('='));
-        return name.size() < std::min<std::size_t>(word.size(), 300) && std::regex_match(name, std::regex(R"([A-Za-z_]\w*)"));
-    };
     auto word = command.begin();
     for (; word != command.end() && is_assignment(*word); ++word)
         ::setenv(word->substr(0, word->find('=')).c_str(), word->substr(word->find('=') + 1).c_str(), 1);

@@ -11,11 +11,12 @@ import os
 import re
 import signal
 import sys
+import tempfile
 from collections.abc import Sequence
 from typing import NoReturn
 
 from . import MasterNode, PCCLError, __version__
-from ._messages import say, without_secrets
+from ._messages import say, without_secrets, word_variable
 
 _EXIT_FAILURE, _EXIT_USAGE = 1, 64
 _LEVELS = ("DEBUG", "INFO", "WARN", "ERROR", "FATAL", "OFF")
@@ -98,7 +99,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             key_file=options.key,
             client_authority_file=options.client_ca,
         )
-        with node:
+        with node, tempfile.NamedTemporaryFile("w", prefix="pccl-join-") as token:
             node.run()
             for number in (signal.SIGINT, signal.SIGTERM):
                 signal.signal(number, lambda *_: node.interrupt())
@@ -107,6 +108,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
             host = options.listen_address.rpartition(":")[0] or "0.0.0.0"
             join = node.join_string
             how = f"(TLS); peers join with\n  PCCL_MASTER={join}" if join else "(plain TCP: everybody who reaches this port can join)"
+            if join and not sys.stdout.isatty() and word_variable("PCCL_PRINT_JOIN_STRING") not in ("1", "true", "yes", "on"):
+                # Output that is no terminal usually ends in a log that others can read. Only this user can read the file.
+                print(join, file=token, flush=True)
+                how = f"(TLS); peers join with\n  PCCL_MASTER_FILE={token.name}"
             print(f"pccl-master: listening on {host}:{node.port} {how}", flush=True)
             node.wait()
     except (PCCLError, ValueError) as error:

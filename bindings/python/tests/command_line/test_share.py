@@ -152,6 +152,30 @@ def test_master_outlives_the_program_while_others_need_it(launch, host, tmp_path
         socket.create_connection(("127.0.0.1", int(host.rpartition(":")[2])))
 
 
+def test_log_has_no_secret(launch, host):
+    launched = launch(host, "HF_TOKEN=hf_madeUp", "sleep", "60", PCCL_PRINT_JOIN_STRING=0)
+    token = pathlib.Path(launched.find(r"""--token-file (\S+) HF_TOKEN="\${HF_TOKEN:\?}" sleep 60\n"""))
+    assert token.stat().st_mode & 0o777 == 0o600 and "K1." not in launched.text() and "hf_madeUp" not in launched.text()
+    with pccl.Communicator(token_file=str(token)) as peer:
+        peer.connect()
+    launched.process.terminate()
+    launched.process.wait(60)
+
+
+@pytest.mark.parametrize("is_python", [False, True])
+def test_log_of_a_master_has_no_secret(is_python, tmp_path):
+    command = [sys.executable, "-m", "pccl.master"] if is_python else [program("pccl-master"), "--no-http", "--no-journal"]
+    environment = {**os.environ, "PCCL_PRINT_JOIN_STRING": "0", "XDG_STATE_HOME": str(tmp_path)}
+    with Launch([*command, "--listen", "127.0.0.1:0"], env=environment) as master:
+        token = pathlib.Path(master.find(r"PCCL_MASTER_FILE=(.+)\n"))
+        assert token.stat().st_mode & 0o777 == 0o600 and "K1." not in master.text()
+        with pccl.Communicator(token_file=str(token)) as peer:
+            peer.connect()
+        master.process.terminate()
+        master.ends()
+    assert not token.exists()
+
+
 def test_launcher_takes_what_people_type(launch, host):
     port = host.rpartition(":")[2]
     for words in (
@@ -161,7 +185,7 @@ def test_launcher_takes_what_people_type(launch, host):
         ["--host", port],
     ):
         text = launch(*words, "SEED=7 8", "sh", "-c", 'echo "seed $SEED"').ends()
-        assert re.search(rf"pccl://(?!0\.|localhost)\S+:{port}/\S+ 'SEED=7 8' sh", text) and "seed 7 8\n" in text, text
+        assert re.search(rf'pccl://(?!0\.|localhost)\S+:{port}/\S+ SEED="\S+" sh', text) and "seed 7 8\n" in text, text
         assert ("cannot reach this address" in text) == ("pccl://127." in text)
     text = launch("--host", "my.machine", "true").ends(127)
     assert "--host=NAME" in text and "pccl://" not in text
