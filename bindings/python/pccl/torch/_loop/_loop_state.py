@@ -35,6 +35,7 @@ from ._checkpointer import Checkpointer, Ending
 from ._life import Event, Life
 from ._parts import Joined, Parts, Stepping
 from ._restore import Plan, count_of, plan_restore
+from ._unfrozen import Unfrozen
 
 _WAIT_AT_END_S = 60.0
 """How long a peer at the run's last step waits for a member that neither finishes nor passes that step.
@@ -104,6 +105,8 @@ class Loop:
         program.add("schedule", Scope.RUN, lambda: me._schedules.save())
         program.add("finished", Scope.RUN, lambda: bool(me._final_model), lambda finished: me._compare_end(finished))
         program.add("dormant values", Scope.RUN, lambda: _dormant.save(me._role))
+        unfrozen = Unfrozen(model.root)
+        program.add("unfrozen", Scope.RUN, unfrozen.names, unfrozen.unfreeze)
         program.add("buffers", Scope.END, model.persistent_buffers)
         program.add("frozen", Scope.MEAN, self._frozen.tensors)
         program.add("changed", Scope.RUN, self._frozen.names, self._frozen.known.update)
