@@ -142,7 +142,9 @@ pcclResult_t await_post(const pcclPostOp_t *post, std::uint32_t timeout_ms, bool
         const OpenWait wait = comm.runtime.open_wait("the delivery of a message");
         const auto outcome = comm.runtime.office().await(**found, deadline(timeout_ms));
         if (outcome.code() == pcclTimeout) return fail(outcome.error());
-        if (tells_program) comm.runtime.reopen_tag_of(*found);
+        // The program learns here that the message has failed, so later messages with its tag are sent again.
+        if (tells_program && (*found)->closure != 0)
+            comm.runtime.with_messages([failed = *found](auto &messages) { messages.reopen(*failed); });
         const std::lock_guard lock(comm.mutex);
         comm.posts.erase(post->number);
         return outcome ? pcclSuccess : fail(outcome.error());
@@ -268,7 +270,9 @@ pcclResult_t pcclWatchPost(const pcclPostOp_t *post, void (*ended)(void *context
 
 pcclResult_t pcclWithdrawSends(const pcclComm_t *communicator) {
     return connected(communicator, [](pcclComm_t &comm) {
-        comm.runtime.withdraw_sends();
+        comm.runtime.with_messages([](auto &messages) {
+            messages.withdraw_sends({pcclRankConnectionFailed, "the message was withdrawn by an abort"});
+        });
         return pcclSuccess;
     });
 }

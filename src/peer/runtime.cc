@@ -194,19 +194,22 @@ PostPtr Runtime::post(PeerId to, Tag tag, const std::byte *data, std::size_t byt
     return post;
 }
 
-void Runtime::reopen_tag_of(const PostPtr &failed) {
-    if (failed->closure != 0) run_on_io_thread([this, failed] { messages_.reopen(*failed); });
+namespace {
+
+void room_made(Runtime &runtime) {
+    try {
+        runtime.with_messages(&MessageTransfer::room_made);
+    } catch (const std::exception &) {  // the caller has the message; the next tick also looks for room
+    }
 }
 
-void Runtime::withdraw_sends() {
-    run_on_io_thread([this] { messages_.withdraw_sends({pcclRankConnectionFailed, "the message was withdrawn by an abort"}); });
-}
+}  // namespace
 
 Status Runtime::take_message(Tag tag, std::size_t capacity, std::optional<Time> deadline, Message &out) {
     record_caller();
     const OpenWait wait = open_wait("a message");
     const Status taken = office_.take(tag, capacity, deadline, out);
-    if (taken) room_made();
+    if (taken) room_made(*this);
     return taken;
 }
 
@@ -215,20 +218,13 @@ Status Runtime::await_receive(const ReceivePtr &receive, std::optional<Time> dea
     const OpenWait wait = open_wait("a message");
     if (messages_.has_waiting_offers()) run_on_io_thread([this, tag = receive->tag] { messages_.receive_waits(tag); });
     const Status taken = office_.await(receive, deadline, out);
-    if (taken) room_made();
+    if (taken) room_made(*this);
     return taken;
-}
-
-void Runtime::room_made() {
-    try {
-        run_on_io_thread([this] { messages_.room_made(); });
-    } catch (const std::exception &) {  // the caller has the message; the next tick also looks for room
-    }
 }
 
 void Runtime::set_mailbox(const PostOffice::Limits &limits) {
     office_.set_limits(limits);
-    room_made();
+    room_made(*this);
 }
 
 /// Posts while the group is locked, so that the engine gets the orders of several threads in the sequence in which they are
@@ -265,20 +261,16 @@ Status Runtime::check_connected() const {
 
 /// Ends the membership, and calls `then` when the master has received Leave.
 void Runtime::leave(const std::function<void()> &then) {
-    bids_farewell_ = messages_.bid_farewell(monotonic_now(), [this, then] {
-        run_on_io_thread([this, then] {
-            if (std::exchange(bids_farewell_, false)) leave_now(then);
-        });
-    });
-    if (!bids_farewell_) leave_now(then);
-}
-
-void Runtime::leave_now(std::function<void()> then) {
-    leaving_ = true;
-    advertised_.fail_all({pcclRankConnectionLost, "this peer left the run"});
-    withdraw_waiting_inputs({pcclRankConnectionLost, "this peer left the run"});
-    feed(LeaveRun{});
-    master_.leave(std::move(then));
+    const auto leave_now = [this, then] {
+        if (leaving_ != Leaving::farewell) return;  // an exception has ended the membership
+        leaving_ = Leaving::yes;
+        advertised_.fail_all({pcclRankConnectionLost, "this peer left the run"});
+        withdraw_waiting_inputs({pcclRankConnectionLost, "this peer left the run"});
+        feed(LeaveRun{});
+        master_.leave(then);
+    };
+    leaving_ = Leaving::farewell;
+    if (!messages_.bid_farewell(monotonic_now(), [this, leave_now] { run_on_io_thread(leave_now); })) leave_now();
 }
 
 void Runtime::end_transfers(const Error &why) {
@@ -293,7 +285,7 @@ void Runtime::disconnected() {
     const CallPtr call = std::exchange(disconnecting_, nullptr);
     if (!call) return;  // an exception has ended it
     end_transfers({pcclRankConnectionLost, "this peer left the run"});
-    leaving_ = false;
+    leaving_ = Leaving::no;
     published_.forget_end();
     call->end();
 }
@@ -331,7 +323,7 @@ void Runtime::look_for_leave_file(Time now) {
 }
 
 void Runtime::tick() {
-    if (ends_ && !bids_farewell_) return end();
+    if (ends_ && leaving_ != Leaving::farewell) return end();
     const Time now = monotonic_now();
     if (now >= next_look_at_calls_) {
         blocked_ = blocked();
@@ -458,7 +450,7 @@ void Runtime::execute(PeerEffect &effect) {
         void operator()(DropAllLinks &e) {
             self.published_.end_membership({e.code, e.why, e.reason});
             // When leaving, links stay open until the master has received Leave. Otherwise it would take their end for a loss.
-            if (self.leaving_)
+            if (self.leaving_ == Leaving::yes)
                 self.messages_.end(e.code, e.why);
             else
                 self.end_transfers({e.code, e.why});

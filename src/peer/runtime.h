@@ -163,9 +163,10 @@ public:
     /// PostOffice::await() waits for its outcome. At `deadline` the message is withdrawn. `copy` keeps `data` alive if set.
     PostPtr post(PeerId to, Tag tag, const std::byte *data, std::size_t bytes, std::optional<Time> deadline, Buffer copy = {},
                  bool matched = false);
-    /// The program has learned that this message has failed. Later messages with its tag are sent again.
-    void reopen_tag_of(const PostPtr &failed);
-    void withdraw_sends();
+    /// Calls `task` on the I/O thread.
+    void with_messages(std::function<void(MessageTransfer &)> task) {
+        run_on_io_thread([this, task = std::move(task)] { task(messages_); });
+    }
     /// PostOffice::take(), and lets waiting senders use the room.
     Status take_message(Tag tag, std::size_t capacity, std::optional<Time> deadline, Message &out);
     /// PostOffice::await(), and lets waiting senders use the receive and the room.
@@ -187,13 +188,11 @@ public:
     protocol::World world() const { return published_.world(); }
 
 private:
-    void room_made();
     void record_caller();
     wire::Blocked blocked();
     void report_self(Time now);
     void report_rates(Time now);
     void leave(const std::function<void()> &then);
-    void leave_now(std::function<void()> then);
     void disconnected();
     /// Drops the links, view, order, messages and fetches of a membership that has ended.
     void end_transfers(const Error &why);
@@ -270,8 +269,9 @@ private:
     AdvertisedHost advertised_;
     MasterContact master_;
     bool listening_ = false;
-    bool bids_farewell_ = false;  ///< it leaves when the senders of its messages have answered
-    bool leaving_ = false;
+    /// With `farewell`, it leaves when the senders of its messages have answered.
+    enum class Leaving : std::uint8_t { no, farewell, yes };
+    Leaving leaving_ = Leaving::no;
     bool keeps_order_ = options_.fixed_order;  ///< of summation
     CallPtr disconnecting_;                    ///< `leaving_` because of this call, and not because this object ends
     std::atomic<bool> ends_{false};            ///< this object is being destroyed

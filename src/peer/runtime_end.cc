@@ -7,7 +7,7 @@ using namespace protocol;
 
 /// This object is being destroyed. Called at least once.
 void Runtime::end() {
-    if (!leaving_ && !bids_farewell_) leave([this] { shut(); });
+    if (leaving_ == Leaving::no) leave([this] { shut(); });
 }
 
 /// The other peers know that this one has left. After this, no handler of the event loop uses this object for long.
@@ -25,7 +25,7 @@ void Runtime::start_over(const char *what) {
     inputs_.clear();
     effects_.clear();
     feeding_ = false;
-    bids_farewell_ = false;
+    if (leaving_ == Leaving::farewell) leaving_ = Leaving::no;
     links_.clear({pcclInternalError, what});
     forget_order();
     advertised_.forget_all();
@@ -39,10 +39,10 @@ void Runtime::start_over(const char *what) {
         finish(complete.call, complete);
     }
     if (const CallPtr call = std::exchange(disconnecting_, nullptr)) {
-        leaving_ = false;
+        leaving_ = Leaving::no;
         call->end();
     }
-    if (leaving_) return shut();
+    if (leaving_ == Leaving::yes) return shut();
     links_.start_over();
 }
 

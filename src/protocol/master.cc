@@ -383,7 +383,7 @@ void Master::remove_silent() {
                           (peer.fixed.size != 0 ? wire::kSilenceAdvice : "") + ")";
         if (peer.conn == ConnId{}) why = to_string(id) + " was lost: its connection broke, and it did not come back";
         if (const auto evidence = diagnosis_.evidence_on(now_, id); !evidence.empty()) why.append("; ").append(evidence);
-        if (peer.member && peer.fixed.size != 0 && peer.conn != ConnId{}) last_silent_rank_ = now_;
+        if (peer.member && peer.fixed.size != 0 && peer.conn != ConnId{}) last_rank_.silence = now_;
         remove(id, pcclMasterConnectionFailed, why, Loss::cut_off);
     }
 }

@@ -130,6 +130,12 @@ struct Persist {
 using MasterEffect = std::variant<SendToPeer, CloseConnection, Log, Persist>;
 using MasterEffects = std::vector<MasterEffect>;
 
+/// When the process groups of a job have last lost a rank.
+struct RankLosses {
+    Time loss;     ///< of the last LifeEvent::rank_lost
+    Time silence;  ///< when a rank was last removed as silent
+};
+
 class Master {
 public:
     /// `random` returns unguessable secrets (repeatable ones in a simulation). `record`: of the last master of this run. The new
@@ -578,10 +584,9 @@ private:
     std::map<PeerId, std::pair<Secret, std::string>> too_slow_;  ///< the last refused newcomers, with the reasons
     Time next_check_;                                            ///< of all invariants, in a large run
     Life life_ = Life::standing;
-    Time last_rank_loss_;    ///< of the last LifeEvent::rank_lost
-    Time last_departure_;    ///< of any peer
-    Time last_silent_rank_;  ///< when a rank of a process group was last removed as silent
-    Time next_silence_;      ///< no peer can exceed the heartbeat timeout before this time
+    RankLosses last_rank_;
+    Time last_departure_;  ///< of any peer
+    Time next_silence_;    ///< no peer can exceed the heartbeat timeout before this time
 
     wire::CallOutcome run_outcome_;  ///< of the last call of the whole run
     std::uint64_t starts_ = 0;

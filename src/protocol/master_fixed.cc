@@ -88,8 +88,8 @@ bool Master::awaits_links(const std::vector<PeerId> &members, const FreezeState 
 /// A lost process is a peer in each of its groups, and these are noticed one by one. So a loss is new only if its peer has joined
 /// after the last one.
 void Master::note_lost_rank(const Peer &peer) {
-    if (peer.joined < last_rank_loss_) return;
-    last_rank_loss_ = now_;
+    if (peer.joined < last_rank_.loss) return;
+    last_rank_.loss = now_;
     life_ = next_life(life_, LifeEvent::rank_lost);
 }
 
@@ -108,7 +108,7 @@ void Master::excuse_suspended_groups() {
         Time heard;
         for (const PeerId id : members)
             heard = std::max({heard, peers_.at(id).clock_arrived, peers_.at(id).joined});
-        const bool has_vanished = heard < last_silent_rank_;
+        const bool has_vanished = heard < last_rank_.silence;
         if (!has_vanished && !waits_for_silent_group(life_, heard < last_departure_)) continue;
         for (const PeerId id : members)
             peers_.at(id).last_heard = has_vanished ? std::min(heard, peers_.at(id).last_heard) : recently;

@@ -25,6 +25,8 @@ namespace {
 
 constexpr Duration kCloseOffAfter = std::chrono::seconds(1);
 constexpr int kHeartbeatsPerLimit = 10;
+/// A staged byte uses this much of the budget for reading, so that a turn has at most about 1000 frames.
+constexpr std::size_t kStagedByteCost = 64;
 /// The sender needs two looks to find that a lane is idle, and the receiver one to find the heartbeat.
 constexpr Duration kLateHeartbeat = std::chrono::milliseconds(750);
 

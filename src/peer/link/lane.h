@@ -194,7 +194,6 @@ private:
     static constexpr std::size_t kBulk = 32 << 10;
     static constexpr std::size_t kDrain = 64 << 10;
     static constexpr std::size_t kReadBudget = 4 << 20;    ///< bytes read before other lanes have their turn
-    static constexpr std::size_t kStagedByteCost = 64;     ///< so that a turn has at most about 1000 frames
     static constexpr std::size_t kGather = 8;              ///< frames per system call
     static constexpr std::size_t kGatherBytes = 64 << 10;  ///< bytes beyond which no further frame is added to a system call
     static constexpr std::size_t kTiny = 1 << 10;

@@ -90,7 +90,7 @@ Status MessageTransfer::consider_offer(Link &link, Request offer) {
     queue.stage = Inbound::Stage::behind;
     queue.payload = std::move(offer.payload);
     line.unplaced[message.number] = &queue;
-    advance(message.from, order_of(message), message.matched || waiting_posts_.empty());
+    advance(message.from, order_of(message), message.matched || waiting_.posts.empty());
     queue.payload = nullptr;  // without a place, the content is sent again after a grant
     return {};
 }
@@ -115,7 +115,7 @@ bool MessageTransfer::find_place(Inbound &queue, Line &line, bool is_in_turn) {
     const auto room =
         link ? office_.admit(queue.message, is_in_turn, queue.admission, line.in_library == 0) : PostOffice::Room::later;
     if (room == PostOffice::Room::later) {
-        if (queue.stage != Inbound::Stage::waiting) wait_for_place(queue);
+        if (queue.stage != Inbound::Stage::waiting) waiting_.add(queue);
         return false;
     }
     if (room == PostOffice::Room::never) {
@@ -152,29 +152,29 @@ void MessageTransfer::refuse(Link &link, Inbound &queue) {
 /// Takes a message out of its line, and out of the offers that wait. It keeps its admission.
 void MessageTransfer::leave_line(Inbound &queue) {
     Line &line = line_of(queue);
-    if (queue.stage == Inbound::Stage::waiting) stop_waiting(queue);
+    if (queue.stage == Inbound::Stage::waiting) waiting_.remove(queue);
     if (line.placed.erase(queue.message.number) > 0 && !queue.admission.into) --line.in_library;
     line.unplaced.erase(queue.message.number);
     queue.stage = Inbound::Stage::idle;
 }
 
-void MessageTransfer::wait_for_place(Inbound &queue) {
+void MessageTransfer::WaitingOffers::add(Inbound &queue) {
     queue.stage = Inbound::Stage::waiting;
-    queue.turn = ++last_turn_;
+    queue.turn = ++last_turn;
     if (!queue.message.matched) {
-        waiting_posts_[queue.turn] = &queue;
+        posts[queue.turn] = &queue;
         return;
     }
-    sends_by_size_[{queue.message.bytes, queue.turn}] = &queue;
-    sends_by_tag_[{queue.message.tag, queue.turn}] = &queue;
-    has_waiting_ = true;
+    sends_by_size[{queue.message.bytes, queue.turn}] = &queue;
+    sends_by_tag[{queue.message.tag, queue.turn}] = &queue;
+    has_sends = true;
 }
 
-void MessageTransfer::stop_waiting(const Inbound &queue) {
-    waiting_posts_.erase(queue.turn);
-    sends_by_size_.erase({queue.message.bytes, queue.turn});
-    sends_by_tag_.erase({queue.message.tag, queue.turn});
-    has_waiting_ = !sends_by_size_.empty();
+void MessageTransfer::WaitingOffers::remove(const Inbound &queue) {
+    posts.erase(queue.turn);
+    sends_by_size.erase({queue.message.bytes, queue.turn});
+    sends_by_tag.erase({queue.message.tag, queue.turn});
+    has_sends = !sends_by_size.empty();
 }
 
 void MessageTransfer::grant(Inbound &queue) {
@@ -199,25 +199,26 @@ bool MessageTransfer::try_to_grant(Inbound &queue, bool is_in_turn) {
 /// Each peer has at most one.
 void MessageTransfer::grant_posts() {
     bool is_in_turn = true;
-    for (auto next = waiting_posts_.begin(); next != waiting_posts_.end();)
+    for (auto next = waiting_.posts.begin(); next != waiting_.posts.end();)
         is_in_turn = try_to_grant(*(next++)->second, is_in_turn) && is_in_turn;
 }
 
 /// Thousands of offers can wait. If the smallest does not fit, none does.
 void MessageTransfer::room_made() {
     grant_posts();
-    while (!sends_by_size_.empty() && try_to_grant(*sends_by_size_.begin()->second, true)) {
+    while (!waiting_.sends_by_size.empty() && try_to_grant(*waiting_.sends_by_size.begin()->second, true)) {
     }
 }
 
 void MessageTransfer::receive_waits(Tag tag) {
-    for (auto next = sends_by_tag_.lower_bound({tag, 0}); next != sends_by_tag_.end() && next->first.first == tag;)
+    for (auto next = waiting_.sends_by_tag.lower_bound({tag, 0});
+         next != waiting_.sends_by_tag.end() && next->first.first == tag;)
         try_to_grant(*(next++)->second, true);
 }
 
 void MessageTransfer::grant_waiting() {
     grant_posts();
-    for (auto next = sends_by_size_.begin(); next != sends_by_size_.end();)
+    for (auto next = waiting_.sends_by_size.begin(); next != waiting_.sends_by_size.end();)
         try_to_grant(*(next++)->second, true);
 }
 
@@ -308,7 +309,7 @@ void MessageTransfer::release_place(Inbound &queue, const Status &failure) {
 void MessageTransfer::drain_later_ones(const Inbound &queue) {
     Line &line = line_of(queue);
     if (!line.unplaced.empty() && line.unplaced.begin()->second->stage == Inbound::Stage::waiting) {
-        stop_waiting(*line.unplaced.begin()->second);
+        waiting_.remove(*line.unplaced.begin()->second);
         line.unplaced.begin()->second->stage = Inbound::Stage::behind;
     }
     while (line.placed.rbegin()->second != &queue)

@@ -61,7 +61,7 @@ void MessageTransfer::link_down(PeerId other) {
     receiver_unlinked(other);
     sender_unlinked(other);
     grant_waiting();
-    end_farewell_to(other);
+    farewell_.settle(other);
 }
 
 void MessageTransfer::peer_gone(PeerId other) {
@@ -102,7 +102,7 @@ void MessageTransfer::end(pcclResult_t code, const std::string &why) {
         sender_unlinked(from);
     sources_.clear();
     office_.end(code, why);
-    end_farewell();
+    farewell_.end();
 }
 
 /// Its cost does not grow with the messages that wait.
@@ -113,7 +113,7 @@ void MessageTransfer::tick(Time now) {
     for (const Tag tag : office_.take_awaited_tags())
         receive_waits(tag);
     room_made();
-    if (farewell_ && now >= farewell_->deadline) end_farewell();
+    farewell_.tick(now);
 }
 
 // ------------------------------------------------------------------------------------------------------------------ farewell --
@@ -121,24 +121,24 @@ void MessageTransfer::tick(Time now) {
 /// The master's news of this peer's departure can overtake the ends of its last messages, and so can a frame on another lane. So
 /// the farewell counts the ends.
 bool MessageTransfer::bid_farewell(Time now, std::function<void()> then) {
-    Farewell farewell{{}, now + kLongestFarewell, std::move(then)};
+    std::set<PeerId> senders;
     for (const auto &[from, source] : sources_) {
         Link *const link = links_.up(from);
         if (!link || !source.has_sent_matched) continue;
         FrameHeader header = header_of(FrameKind::post_farewell, 0, 0);
         header.offset = source.ends_sent;
         link->send_urgent(small_frame(header, {}));
-        farewell.unanswered.insert(from);
+        senders.insert(from);
     }
-    if (farewell.unanswered.empty()) return false;
-    farewell_ = std::move(farewell);
+    if (senders.empty()) return false;
+    farewell_.begin(std::move(senders), now + kLongestFarewell, std::move(then));
     return true;
 }
 
 Intake MessageTransfer::on_farewell(Link &link, const FrameHeader &header) {
     if (header.aux > 1) return Intake::reject("a farewell of an unknown kind");
     if (header.aux == 1) {
-        end_farewell_to(link.other());
+        farewell_.settle(link.other());
         return {};
     }
     destinations_[link.other()].farewell_after = header.ends_sent();
@@ -155,14 +155,6 @@ void MessageTransfer::answer_farewell(Link &link) {
     FrameHeader header = header_of(FrameKind::post_farewell, 0, 0);
     header.aux = 1;
     link.send_urgent(small_frame(header, {}));
-}
-
-void MessageTransfer::end_farewell_to(PeerId other) {
-    if (farewell_ && farewell_->unanswered.erase(other) != 0 && farewell_->unanswered.empty()) end_farewell();
-}
-
-void MessageTransfer::end_farewell() {
-    if (const auto farewell = std::exchange(farewell_, std::nullopt)) farewell->then();
 }
 
 }  // namespace pccl::peer

@@ -31,6 +31,7 @@
 #include "base/time.h"
 #include "peer/link/frame_consumer.h"
 #include "peer/link/link_table.h"
+#include "peer/transfer/farewell.h"
 #include "peer/transfer/post_office.h"
 #include "protocol/post.h"
 
@@ -62,7 +63,7 @@ public:
     /// A receive with this tag has begun to wait.
     void receive_waits(Tag tag);
     /// Any thread. The next tick makes up for an answer that is out of date.
-    bool has_waiting_offers() const { return has_waiting_; }
+    bool has_waiting_offers() const { return waiting_.has_sends; }
 
     std::vector<wire::FrameKind> kinds() const override;
     Intake prepare_receive(Link &link, const wire::FrameHeader &header) override;
@@ -163,6 +164,16 @@ private:
         /// The number of placed messages that are not in the buffer of a receive.
         std::size_t in_library = 0;
     };
+    /// The offers that wait for a place. The last part of each key is their turn.
+    struct WaitingOffers {
+        void add(Inbound &queue);
+        void remove(const Inbound &queue);
+        std::map<std::uint64_t, Inbound *> posts;
+        std::map<std::pair<std::size_t, std::uint64_t>, Inbound *> sends_by_size;
+        std::map<std::pair<Tag, std::uint64_t>, Inbound *> sends_by_tag;
+        std::uint64_t last_turn = 0;
+        std::atomic<bool> has_sends{false};
+    };
     /// An offer or a withdrawal.
     struct Request {
         wire::FrameHeader header;
@@ -211,8 +222,6 @@ private:
     // message_transfer.cc
     Intake on_farewell(Link &link, const wire::FrameHeader &header);
     void answer_farewell(Link &link);
-    void end_farewell_to(PeerId other);
-    void end_farewell();
 
     // message_receiver.cc
     Inbound &inbound(const Link &link, const wire::FrameHeader &header);
@@ -226,9 +235,7 @@ private:
     void advance(PeerId from, Order order, bool is_in_turn = true);
     bool find_place(Inbound &queue, Line &line, bool is_in_turn);
     void refuse(Link &link, Inbound &queue);
-    void wait_for_place(Inbound &queue);
     void grant(Inbound &queue);
-    void stop_waiting(const Inbound &queue);
     bool try_to_grant(Inbound &queue, bool is_in_turn);
     void grant_posts();
     void grant_waiting();
@@ -253,21 +260,9 @@ private:
     /// The messages that have a time limit, by that time, their receiver and their number.
     std::map<std::tuple<Time, PeerId, std::uint64_t>, PostPtr> deadlines_;
     std::uint64_t last_closure_ = 0;
-    // Offers that wait for a place. The last part of each key is their turn.
-    std::map<std::uint64_t, Inbound *> waiting_posts_;
-    std::map<std::pair<std::size_t, std::uint64_t>, Inbound *> sends_by_size_;
-    std::map<std::pair<Tag, std::uint64_t>, Inbound *> sends_by_tag_;
-    std::uint64_t last_turn_ = 0;
-    std::atomic<bool> has_waiting_{false};
+    WaitingOffers waiting_;
     Time next_request_;  ///< of the links that are used
-
-    /// The state of bid_farewell().
-    struct Farewell {
-        std::set<PeerId> unanswered;
-        Time deadline;
-        std::function<void()> then;
-    };
-    std::optional<Farewell> farewell_;
+    Farewell farewell_;
 };
 
 }  // namespace pccl::peer
