@@ -9,8 +9,10 @@
 #include <optional>
 #include <string_view>
 
+#include <CLI/CLI.hpp>
 #include <nlohmann/json.hpp>
 
+#include "base/clean_text.h"
 #include "base/time.h"
 
 namespace pccl::tools {
@@ -85,6 +87,8 @@ constexpr std::array kSettings = {
 }  // namespace
 
 std::string normalize_setting(std::string &text) {
+    CLI::detail::trim(text);
+    if (const std::string plain = printable(text); plain != text) return "'" + plain + "' is not plain text in UTF-8";
     const std::string name = text.substr(0, text.find('='));
     if (name.size() + 1 >= text.size()) return "'" + text + "' lacks a value. Write NAME=VALUE, as in min_peers=2";
     const auto *const setting = std::ranges::find(kSettings, name, &Setting::name);
