@@ -58,7 +58,7 @@ class Options:
     schedulers: list[Any]
     loaders: list[Any]
     epochs: float | None
-    scale_lr: bool | None
+    scale_lr: bool
     accumulation: Any
     stated_batches: int | None
     """The number of batches per optimizer step that the argument `accumulation` specifies, or None if it was not given."""
@@ -75,7 +75,7 @@ class Options:
     @property
     def scales_rate(self) -> bool:
         """Returns whether the program asks for `scale_lr`, and has an optimizer whose learning rate PCCL can scale."""
-        return bool(self.scale_lr) and any(map(can_scale, self.optimizers))
+        return self.scale_lr and any(map(can_scale, self.optimizers))
 
     @classmethod
     def checked(cls, given: dict[str, Any], is_of_framework: bool) -> Options:
@@ -89,7 +89,8 @@ class Options:
             raise ValueError("invalid argument: sites with different_data cannot share epochs. Give the run a number of steps")
         if epochs is not None:
             check_epochs(epochs, given["total_steps"], loaders)
-        scale_lr = None if given["scale_lr"] is None else flag(given["scale_lr"], "scale_lr")
+        can_scale_rate = epochs is not None and bool(optimizers)
+        scale_lr = can_scale_rate if given["scale_lr"] is None else flag(given["scale_lr"], "scale_lr")
         if scale_lr:
             check_scaling(epochs, optimizers)
         stated = None if given["accumulation"] is None else batches_of(given["accumulation"])
@@ -105,10 +106,10 @@ class Options:
             schedulers=listed(given["scheduler"]),
             loaders=loaders,
             epochs=epochs,
-            scale_lr=False if epochs is None else scale_lr,
+            scale_lr=scale_lr,
             accumulation=given["accumulation"],
             stated_batches=stated,
-            divide_accumulation=flag(given["divide_accumulation"], "divide_accumulation") and bool(scale_lr),
+            divide_accumulation=flag(given["divide_accumulation"], "divide_accumulation") and scale_lr,
             total_steps=None if given["total_steps"] is None else integer(given["total_steps"], "total_steps"),
             checkpoint_dir=directory,
             export_each_save=None if exports is None else flag(exports, "export_each_save"),
