@@ -70,7 +70,7 @@ const char *const kShareModule = R\"py(@SHARE@)py\";
 const char *const kLaunchersModule = R\"py(@LAUNCHERS@)py\";\n")
   add_executable(pccl-run run.cc run/clouds.cc run/descendants.cc run/host.cc run/notice.cc run/settings.cc)
   target_include_directories(pccl-run PRIVATE ${CMAKE_CURRENT_SOURCE_DIR} ${CMAKE_CURRENT_BINARY_DIR} ${PROJECT_SOURCE_DIR}/src)
-  target_link_libraries(pccl-run PRIVATE pccl_common pccl_base CLI11::CLI11 PkgConfig::HTTPLIB OpenSSL::SSL nlohmann_json::nlohmann_json)
+  target_link_libraries(pccl-run PRIVATE pccl_common pccl_base pccl_tls CLI11::CLI11 PkgConfig::HTTPLIB OpenSSL::SSL nlohmann_json::nlohmann_json)
   install(TARGETS pccl-run RUNTIME DESTINATION ${CMAKE_INSTALL_BINDIR})
   install(PROGRAMS notices/aws notices/azure notices/gcp DESTINATION ${CMAKE_INSTALL_DATADIR}/pccl/notices)
 

@@ -2,6 +2,7 @@
 // to go away. The events of the run list each start and end.
 #include <pccl/master.h>
 #include <pccl/pccl.h>
+#include <pccl/train.h>
 
 #include <algorithm>
 #include <chrono>
@@ -33,6 +34,7 @@
 #include "run/python_folder.h"
 #include "run/settings.h"
 #include "run/typed.h"
+#include "tls/join_string.h"
 
 namespace {
 
@@ -54,8 +56,8 @@ its next outer step, or within the round if that step would come too late. Other
 Slurm send SIGTERM to all processes at once; a peer takes it for the same request, and torchrun, Accelerate and DeepSpeed wait for
 their workers. Processes that the program leaves behind are ended.
 
-A program that has left the run ends with status 0, which a scheduler takes for success. With --unfinished-status, it ends with that
-status instead, and is not started again. A Python program takes the status by itself, so a shell script around it stops.
+A program that has left an unfinished run ends with status 75, and is not started again: the same command continues the run. If the
+run has ended without this machine, the status is 69. A Python program takes these statuses by itself, so a shell script stops.
 
 SIGUSR1, SIGUSR2, SIGHUP, SIGQUIT, SIGALRM, SIGXCPU and SIGURG are passed on. A program that one of them ends is not started again.
 
@@ -64,8 +66,8 @@ Examples:
   PCCL_MASTER=pccl://10.0.0.1:48148/K1... pccl-run python train.py --lr 0.1
   pccl-run --token-file join.token --notice aws torchrun --nproc-per-node 8 train.py
 
-Exit status: that of the program, 128 and the number of the signal that killed it, that of --unfinished-status, or 64 for an error in
-the command line.
+Exit status: that of the program, 128 and the number of the signal that killed it, 75 or that of --unfinished-status, 69, or 64 for
+an error in the command line.
 )";
 
 constexpr milliseconds kLook{200}, kLookForOrphans{20}, kAskOperator{3000};
@@ -83,7 +85,7 @@ struct Options {
     std::string delay = "1s", longest_delay = "1m", grace = "2m", notice_every = "1s";
     std::optional<seconds> given_grace;
     int failures = 10;
-    int unfinished_status = 0;  ///< 0: the program's own
+    int unfinished_status = PCCL_EXIT_UNFINISHED;
     bool quiet = false, share = false;
     std::vector<std::string> command, settings;
     std::vector<std::string> typed;  ///< the command with the variables before it
@@ -108,7 +110,7 @@ public:
           notice_(options.notice, duration(options.notice_every), options.given_grace) {
         if (options.share) python_.share(options.settings, options.typed);
         if (options.share || starts_launcher(options.command)) python_.put_on_path();
-        if (options.unfinished_status != 0) leave_file_.offer_unfinished_status(options.unfinished_status);
+        leave_file_.offer_unfinished_status(options.unfinished_status);
     }
 
     int run() {
@@ -125,7 +127,7 @@ public:
         if (host_) await_master(*host_);
         if (!is_unfinished_) return status;
         if (!options_.quiet) say("pccl-run", "the run is unfinished. The same command continues it", "info");
-        return options_.unfinished_status != 0 ? options_.unfinished_status : status;
+        return options_.unfinished_status;
     }
 
 private:
@@ -164,6 +166,10 @@ private:
                 return status == 0 ? kExitFailure : end(status);
             }
             if (interrupts > 0) return end(status);
+            if (leave_file_.has_missed_end()) {
+                report(program() + " lacks the final model, because the run has ended without this machine");
+                return PCCL_EXIT_MISSED_END;
+            }
             if (has_left(status) || status == 0 || leaving()) {
                 is_unfinished_ = has_left(status);
                 return end(status);
@@ -198,11 +204,11 @@ private:
 
     /// Whether the program has left an unfinished run. A launcher such as torchrun replaces its workers' status by its own.
     bool has_left(int status) const {
-        const bool has_option = options_.unfinished_status != 0;
-        if (has_option && shell_status(status) == options_.unfinished_status) return true;
+        const int code = shell_status(status);
+        if (code == PCCL_EXIT_UNFINISHED || (code != 0 && code == options_.unfinished_status)) return true;
         const bool is_asked = leaving() || ends > 0;
         if (is_asked && status != 0) return true;  // also after the end of a run, because an export or another stage follows
-        return leave_file_.is_unfinished(is_asked) && (status == 0 || has_option);
+        return leave_file_.is_unfinished(is_asked);
     }
 
     milliseconds delay_after(int failures) const {
@@ -382,7 +388,8 @@ int main(int argc, char **argv) {
         ->capture_default_str();
     app.add_option("--unfinished-status", options.unfinished_status, "the exit status if the program has left an unfinished run")
         ->type_name("N")
-        ->check(CLI::Range(1, 255));
+        ->check(CLI::Range(0, 255))
+        ->capture_default_str();
     app.add_flag("--quiet", options.quiet, "print nothing; the run still has the events");
     app.footer(kHelp);
     app.prefix_command();
@@ -404,6 +411,12 @@ int main(int argc, char **argv) {
     if (app.count("--host") != 0 && !can_be_found(options.command.front())) {  // before it prints a line for other machines
         say("pccl-run", "the program " + options.command.front() + " is not found. For a host's name, write --host=NAME");
         return kExitNotFound;
+    }
+    if (pccl::tls::is_join_string(options.master)) {
+        if (const auto parsed = pccl::tls::parse_join_string(options.master); !parsed) {
+            say("pccl-run", "--master is damaged: " + parsed.what());
+            return kExitUsage;
+        }
     }
     if (!options.master.empty()) ::setenv("PCCL_MASTER", options.master.c_str(), 1);
     if (!options.token_file.empty()) {

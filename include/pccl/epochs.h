@@ -14,7 +14,8 @@
  *             pcclTrainerStep(trainer, &status);
  *         }
  *     }
- *     pcclTrainerFinish(trainer, &status);
+ *     if (!(status.events & PCCL_TRAINER_LEFT)) pcclTrainerFinish(trainer, &status);
+ *     if ((status.events & PCCL_TRAINER_LEFT) && !(status.events & PCCL_TRAINER_RUN_FINISHED)) return PCCL_EXIT_UNFINISHED;
  */
 #ifndef PCCL_EPOCHS_H
 #define PCCL_EPOCHS_H

@@ -15,12 +15,14 @@
  *     pcclTrainerJoin(trainer);                 // connects; on return the parameters are those of the run
  *     pcclTrainerStatus_t status;
  *     pcclTrainerStatusInit(&status);
- *     for (int step = 0; step < steps; ++step) {
+ *     for (int step = 0; step < steps && !(status.events & PCCL_TRAINER_LEFT); ++step) {
  *         inner_step(parameters);
- *         if (pcclTrainerStep(trainer, &status) != pcclSuccess) break;
+ *         if (pcclTrainerStep(trainer, &status) != pcclSuccess) return 1;
  *     }
- *     pcclTrainerFinish(trainer, &status);
+ *     if (!(status.events & PCCL_TRAINER_LEFT) && pcclTrainerFinishWithLastRound(trainer, &status) != pcclSuccess) return 1;
  *     pcclDestroyTrainer(trainer);
+ *     if ((status.events & PCCL_TRAINER_LEFT) && !(status.events & PCCL_TRAINER_RUN_FINISHED)) return PCCL_EXIT_UNFINISHED;
+ *     export_model(parameters);
  *
  * Ownership: from pcclTrainerJoin to pcclTrainerFinish the trainer uses the communicator. The program may only call all-reduces
  * with tags below 2^63, pcclAbort and pcclGetAttribute on it.
@@ -38,6 +40,11 @@
 #ifdef __cplusplus
 extern "C" {
 #endif
+
+/** The exit status of a program that has left an unfinished run. A scheduler can start it again to continue the run. */
+#define PCCL_EXIT_UNFINISHED 75
+/** The exit status of a program whose run has ended without it. `pccl-run` puts it in place of the program's own. */
+#define PCCL_EXIT_MISSED_END 69
 
 /** The method that combines the models of the peers. */
 typedef enum pcclMethod_t {

@@ -25,9 +25,11 @@ inline constexpr const char *kKeptOutFile = ".kept-out";
 /// Its last line says how the program's last trainer has ended. It is absent while that trainer is in a run.
 inline constexpr const char *kOutcomeFile = ".outcome";
 inline constexpr const char *kLeftUnfinished = "left\n";
-/// The run has finished, with this peer or without it, or the program has ended its loop by itself.
+/// The run has finished with this peer, or the program has ended its loop by itself.
 inline constexpr const char *kRunIsOver = "over\n";
-/// The status of --unfinished-status, which a Python program takes by itself. It is absent without that option.
+/// The run has ended without this peer, which lacks its last model.
+inline constexpr const char *kMissedRunsEnd = "missed\n";
+/// The status of --unfinished-status, which a Python program takes by itself.
 inline constexpr const char *kUnfinishedStatusFile = ".unfinished-status";
 /// How often the program was started before. It is absent at the first start.
 inline constexpr const char *kStartsFile = ".starts";

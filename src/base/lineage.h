@@ -89,6 +89,7 @@ struct RunEntry {
     std::uint32_t displaced_by = 0;  ///< the lineage of a further state that has taken its members since it was founded; or 0
     RunStep reached{};               ///< since it was last founded; not in the journal
     std::uint64_t founding = 0;      ///< the last one, as in Lineage; 0: not known
+    std::uint64_t experiment = 0;    ///< of the peer that has last founded it, as in StateClaim; not in the journal
     bool operator==(const RunEntry &) const = default;
 };
 
@@ -153,6 +154,7 @@ struct StateClaim {
     std::uint32_t withheld = 0;
     bool counts_samples = false;   ///< as its inner steps
     std::uint64_t saved_data = 0;  ///< a hash of its data set or its experiment, if a directory saves its lineage; or 0
+    std::uint64_t experiment = 0;  ///< a hash of the settings and the data of a program with autosaves; or 0
 
     RunStep step() const { return {outer_steps, inner_steps}; }
 };

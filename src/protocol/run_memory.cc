@@ -53,6 +53,7 @@ void RunMemory::synchronized(GroupId group, const StateClaim &state, bool founds
     KnownRun run{{{lineage, state.name, state.length, state.step(), RunState::running}, Rollback::none, 0, state.step()}, group};
     run.record.rollbacks = state.lineage.rollbacks;
     run.founding = state.lineage.founding;
+    run.experiment = state.experiment;
     const bool undoes_rollback = before.record.rollbacks > state.lineage.rollbacks;
     if (before.rollback == Rollback::allowed || is_other_training || undoes_rollback ||
         (was_finished && is_before_end(state, before.record))) {

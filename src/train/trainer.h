@@ -382,9 +382,7 @@ private:
     // In trainer_program.cc.
     Needs needs() const override;
     std::optional<bool> is_behind_directory(bool would_lead) override;
-    std::uint64_t saved_data() const override {
-        return setup_.directory && setup_.directory->lineage == membership_->lineage().id ? setup_.directory->data : 0;
-    }
+    DirectoryFacts directory() const override { return setup_.directory.value_or(DirectoryFacts{}); }
     void take_shared_state() override;
     void prepare_tensors() const;
     Status introduce_peers(bool newcomer);

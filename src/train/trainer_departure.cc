@@ -106,7 +106,10 @@ void Trainer::note_left_behind() {
 void Trainer::show_departure() {
     status_.events |= PCCL_TRAINER_LEFT;
     if (method_.is_local()) return;
-    note_outcome(collectives_->leave_file(), ending_ != Ending::is_left_behind && record().state != RunState::finished);
+    const bool is_open = record().state != RunState::finished;
+    note_outcome(collectives_->leave_file(), ending_ == Ending::is_left_behind ? kMissedRunsEnd
+                                             : is_open                         ? kLeftUnfinished
+                                                                               : kRunIsOver);
 }
 
 Status Trainer::depart_alone(bool may_write, const std::string &why) {

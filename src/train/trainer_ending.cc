@@ -167,11 +167,13 @@ bool Trainer::confirm_end() {
 
 void Trainer::note_other_end() {
     status_.events = (status_.events & ~std::uint32_t{PCCL_TRAINER_RUN_FINISHED}) | PCCL_TRAINER_LEFT;
+    if (!method_.is_local()) note_outcome(collectives_->leave_file(), kMissedRunsEnd);
 }
 
 void Trainer::take_final_model(std::uint64_t step) {
     final_step_ = step;
     status_.events = PCCL_TRAINER_RUN_FINISHED;
+    if (!method_.is_local()) note_outcome(collectives_->leave_file(), kRunIsOver);
 }
 
 void Trainer::note_finished() {
@@ -180,7 +182,7 @@ void Trainer::note_finished() {
         const RunState state = state_after_loop();
         membership_->note_finished(how, state, static_cast<bool>(program_.has_further_state));
         const bool is_interrupted = state == RunState::paused || (state == RunState::running && collectives_->leave_requested());
-        note_outcome(collectives_->leave_file(), is_interrupted);
+        note_outcome(collectives_->leave_file(), is_interrupted ? kLeftUnfinished : kRunIsOver);
     }
     last_phase_ = TrainingReport::Phase::finished;  // another thread can be making a round, and use the meter
 }
@@ -195,7 +197,7 @@ Status Trainer::end_without_joining(const Error &why) {
     if (!has_final_model) life_.depart();
     if (!has_final_model) ending_ = Ending::is_left_behind;
     status_.events = has_final_model ? PCCL_TRAINER_RUN_FINISHED : PCCL_TRAINER_LEFT;
-    note_outcome(collectives_->leave_file(), false);
+    note_outcome(collectives_->leave_file(), has_final_model ? kRunIsOver : kMissedRunsEnd);
     show_phase(TrainingReport::Phase::none);
     pcclLogWarning(
         (why.what + (has_final_model

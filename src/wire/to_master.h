@@ -50,12 +50,12 @@ template <> struct EnumLimit<LoopEnd> { static constexpr unsigned value = 3; };
 
 template <class V> void visit(V &v, RunStep &m) { v(m.outer, m.inner); }
 template <class V> void visit(V &v, RunRecord &m) { v(m.lineage, m.name, m.length, m.furthest, m.state, m.rollbacks); }
-template <class V> void visit(V &v, RunEntry &m) { v(m.record, m.rollback, m.displaced_by, m.reached, m.founding); }
+template <class V> void visit(V &v, RunEntry &m) { v(m.record, m.rollback, m.displaced_by, m.reached, m.founding, m.experiment); }
 template <class V> void visit(V &v, RunOrder &m) { v(m.kind, m.number, m.step); }
 template <class V> void visit(V &v, Lineage &m) { v(m.id, m.founding, m.rollbacks); }
 template <class V> void visit(V &v, StateClaim &m) {
     v(m.standing, m.lineage, m.outer_steps, m.former, m.mixed, m.apart, m.inner_steps, m.intent, m.name, m.length, m.record,
-      m.withheld, m.counts_samples, m.saved_data);
+      m.withheld, m.counts_samples, m.saved_data, m.experiment);
 }
 
 /// A group that is admitted as a whole, and gets no further members (protocol/master_fixed.cc).

@@ -41,6 +41,8 @@ VARIABLES = dict(
     PCCL_IO_THREADS=Variable("`auto`", "Worker threads for large calls, at most 64. 1: none.", "io_threads"),
     PCCL_FIXED_ORDER=Variable("0", "1: measured rates never change the order of sums.", "fixed_order"),
     PCCL_SHARE=Variable("", "The folder with the settings and notes of `pccl-run --share`, which sets the variable."),
+    PCCL_OLD_RUN=Variable("", "`load` or `ignore`: what to do with [an autosave in doubt](callbacks.md#which-autosave-a-program-loads)."),
+    PCCL_JOB_ID=Variable("that of SkyPilot or Slurm", "Identifies a job across its restarts, so that it loads its own finished autosave."),
     PCCL_LEAVE_FILE=Variable("", "The peer is asked to leave once this file exists. `pccl-run` sets the variable."),
     PCCL_LOG_LEVEL=Variable(
         "`WARN`; master: `INFO`; status tools: `ERROR`", "`DEBUG`, `INFO`, `WARN`, `ERROR`, `FATAL` or `OFF`."
@@ -69,7 +71,7 @@ VARIABLES = dict(
     PYTHONPATH=Variable("", "`pccl-run` puts a folder before it with `--share`, and for a launcher such as torchrun."),
     PATH=Variable("", "`pccl-run` looks for the program in these folders."),
     WORLD_SIZE=Variable("1", "Above 1, the processes of a launcher share one autosave."),
-    LOCAL_RANK=Variable("0", "Among a launcher's processes, only the first ends with the status of `--unfinished-status`."),
+    LOCAL_RANK=Variable("0", "Among a launcher's processes, only the first ends with the status of an unfinished run."),
     PL_GLOBAL_SEED=Variable("", "Lightning's seed, which is one of the facts of its autosave."),
     NO_COLOR=Variable("", "If set, the tools print no colours."),
     METADATA_URL=Variable("the cloud's", "The metadata service that `pccl-run` asks for preemption notices."),

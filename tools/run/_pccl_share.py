@@ -78,9 +78,10 @@ def _show_checkpoints(module: Any) -> None:
 
     @functools.wraps(original)
     def with_autosaves(folder: Any) -> Any:
-        if (own := original(folder)) or not os.path.isdir(os.path.join(folder, "_pccl")):
+        own = original(folder)
+        if not os.path.isdir(os.path.join(folder, "_pccl")):
             return own
-        return importlib.import_module("pccl.torch._frameworks._transformers_autosave").last_checkpoint(folder)
+        return importlib.import_module("pccl.torch._frameworks._transformers_autosave").last_checkpoint(folder, own)
 
     module.get_last_checkpoint = with_autosaves
 
@@ -106,7 +107,13 @@ def _share_training(module: Any) -> None:
         module.get_last_checkpoint = getattr(module.get_last_checkpoint, "__wrapped__", module.get_last_checkpoint)
 
 
+def _shield_fork_server(module: Any) -> None:
+    """A loader can start the fork server before PCCL is imported, and its workers must outlast a SIGTERM to the whole job."""
+    module._forkserver._preload_modules = [*module._forkserver._preload_modules, "pccl.torch._base._fork_server"]
+
+
 _AFTER_IMPORT = {
+    "multiprocessing.forkserver": _shield_fork_server,
     "torch.optim.optimizer": _watch_optimizers,
     "transformers.trainer": _share_training,
     "transformers.trainer_utils": _show_checkpoints,

@@ -77,6 +77,7 @@ public:
         const std::string outcome = read_file(path() + kOutcomeFile);
         return outcome.ends_with(kLeftUnfinished) || (was_asked_to_leave && !outcome.ends_with(kRunIsOver));
     }
+    bool has_missed_end() const { return read_file(path() + kOutcomeFile).ends_with(kMissedRunsEnd); }
     const std::string &folder() const { return folder_; }
     /// The cause for which PCCL has stopped the program, and would stop it again; or "". Only the Python package writes it.
     std::string refusal() const { return read_file(path() + ".refused"); }

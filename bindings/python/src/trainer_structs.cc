@@ -121,7 +121,8 @@ void bind_trainer_structs(nb::module_ &module) {
     bind_struct(module, "LoadedRecord", Field{"name", &RunRecord::name}, Field{"length", &RunRecord::length},
                 Field{"state", &RunRecord::state}, Field{"rollbacks", &RunRecord::rollbacks});
     bind_struct(module, "DirectoryFacts", Field{"lineage", &DirectoryFacts::lineage}, Field{"data", &DirectoryFacts::data},
-                Field{"uploaded", &DirectoryFacts::uploaded}, Field{"bytes_per_s", &DirectoryFacts::bytes_per_s});
+                Field{"uploaded", &DirectoryFacts::uploaded}, Field{"bytes_per_s", &DirectoryFacts::bytes_per_s},
+                Field{"experiment", &DirectoryFacts::experiment}, Field{"repeats", &DirectoryFacts::repeats});
     bind_facts<train::Setup>(module, "Setup");
     bind_facts<train::StepReport>(module, "StepReport");
 }

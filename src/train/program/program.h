@@ -7,6 +7,7 @@
 #include <string>
 
 #include "base/lineage.h"
+#include "train/run/directory_facts.h"
 
 namespace pccl::train {
 
@@ -21,18 +22,6 @@ struct ProgramHooks {
     /// Returns whether the checkpoint directory has a state with more training than the given one. A program that sets this hook
     /// reports its last save.
     std::function<bool(const RunRecord &)> has_further_state{};
-};
-
-/// The facts about the program's checkpoint directory that the trainer needs.
-struct DirectoryFacts {
-    /// The run id of the checkpoints in the directory.
-    std::uint32_t lineage = 0;
-    /// A hash of the program's data set or experiment; see StateClaim::saved_data.
-    std::uint64_t data = 0;
-    /// The bytes of checkpoints that have been uploaded.
-    std::uint64_t uploaded = 0;
-    /// The part of the traffic limit that the uploads of checkpoints use.
-    double bytes_per_s = 0.0;
 };
 
 /// The result of joining, for a program that has a record.

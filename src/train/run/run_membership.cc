@@ -290,7 +290,9 @@ Status RunMembership::offer(pcclSharedStateSyncStrategy_t strategy, SyncResult &
                       hooks_.inner_progress()};
     sync.claim.mixed = newcomer_ && safeguard_.is_mixed();
     sync.claim.counts_samples = hooks_.counts_samples();
-    sync.claim.saved_data = hooks_.saved_data();
+    const DirectoryFacts directory = hooks_.directory();
+    sync.claim.saved_data = directory.lineage == lineage().id ? directory.data : 0;
+    sync.claim.experiment = directory.experiment;
     sync.claim.withheld = hooks_.withheld_tensors();
     auto tensors = state_();
     pcclSharedState_t state{revision_, tensors.size(), tensors.data()};

@@ -15,6 +15,7 @@
 #include "base/join_rule.h"
 #include "base/result.h"
 #include "train/run/collectives.h"
+#include "train/run/directory_facts.h"
 #include "train/run/island_consensus.h"
 #include "train/run/question.h"
 #include "train/state/own_state.h"
@@ -87,7 +88,7 @@ public:
     std::string text_of(std::uint64_t inner) const { return position_text(inner, counts_samples()); }
     /// As ProgramHooks::has_further_state. Nullopt: the program has no directory.
     virtual std::optional<bool> is_behind_directory(bool /*would_lead*/) { return std::nullopt; }
-    virtual std::uint64_t saved_data() const { return 0; }
+    virtual DirectoryFacts directory() const { return {}; }
     /// As StateClaim::withheld.
     virtual std::uint32_t withheld_tensors() const { return 0; }
     /// An attempt to synchronize has ended, and may have written the tensors of the shared state.

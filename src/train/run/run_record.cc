@@ -100,6 +100,13 @@ Status RunMembership::why_not_to_train() {
         if (intent_ == Intent::starts && is_restarted(collectives_.leave_file())) note_run_finished(collectives_.leave_file());
         return run_has_ended("an operator has ended the run while this peer joined");
     }
+    const DirectoryFacts directory = hooks_.directory();
+    const bool is_same_experiment = directory.experiment != 0 && directory.experiment == last.experiment;
+    if (is_same_experiment && !directory.repeats && claim.standing == Standing::fresh && !news.has_trainers &&
+        last.rollback != Rollback::allowed && is_finished_for(claim, last.record)) {
+        return run_has_ended(end_text(last.record, hooks_) +
+                             " with the same settings and data, and PCCL_OLD_RUN=ignore does not ask for a second model");
+    }
     const bool is_own = origin_ != Standing::member && is_restarted_in(collectives_.leave_file(), news, options_.name);
     const bool has_waited_for_it = intent_ == Intent::resumes && claim.standing == Standing::fresh &&
                                    has_ended_within(news, collectives_.clock().now() - joins_since_);

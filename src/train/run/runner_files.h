@@ -29,11 +29,10 @@ inline void note_joined(const std::string &leave_file, std::uint32_t lineage, st
     sys::remove(leave_file + kOutcomeFile);
 }
 
-/// Tells pccl-run whether the trainer has left an unfinished run. The processes of an island append to the same file, so its last
-/// line counts.
-inline void note_outcome(const std::string &leave_file, bool has_left_unfinished) {
+/// Tells pccl-run how the trainer has ended, by one of the lines of kOutcomeFile. The processes of an island append to the same
+/// file, so its last line counts.
+inline void note_outcome(const std::string &leave_file, std::string_view line) {
     if (leave_file.empty()) return;
-    const std::string_view line = has_left_unfinished ? kLeftUnfinished : kRunIsOver;
     if (const FileFd file = sys::open_file(leave_file + kOutcomeFile, sys::Open::append))
         sys::write_all(file.get(), line.data(), line.size());
 }

@@ -33,6 +33,7 @@ except ModuleNotFoundError as error:
 
 if _torch is not None or TYPE_CHECKING:
     from ._base._termination import shield_fork_server as _shield_fork_server
+    from ._base._unfinished import Unfinished
     from ._distributed import register as _register
     from ._gossip import Gossip, PushSum
     from ._gradients import all_reduce_gradients, flatten_tensors, unflatten_tensors
@@ -60,7 +61,7 @@ if TYPE_CHECKING:  # PyTorch's most used names with their types; __getattr__ bel
 
 __all__ = [
     "CO2", "AsyncDiLoCo", "AutoDiLoCo", "DiLoCo", "EagerDiLoCo", "Fragments", "Gossip", "Graph", "Island", "IslandError", "Local", "Mean", "Merge",
-    "Newcomers", "NonFinite", "OuterOptimizer", "Participant", "Partners", "Penalty", "PushSum", "SparseLoCo", "StreamingDiLoCo", "Trainer", "TrainerStatus", "Variance",
+    "Newcomers", "NonFinite", "OuterOptimizer", "Participant", "Partners", "Penalty", "PushSum", "SparseLoCo", "StreamingDiLoCo", "Trainer", "TrainerStatus", "Unfinished", "Variance",
     "all_reduce_gradients", "copy_to_masters", "ddp_hook", "flatten_tensors", "fsdp_all_reduce_hook", "masters_of", "reconfigure",
     "reconfigure_handle", "survivors", "sync_training", "unflatten_tensors",
 ]

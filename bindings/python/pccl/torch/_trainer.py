@@ -31,7 +31,7 @@ from ._training._replicas import FirstReplica, FollowingReplica, LightFollower
 from ._training._traits import TRAITS
 from ._training._context import Context
 from ._training._record import Phase
-from ._training._role import Role
+from ._training._role import Role, end_if_left
 from ._training._status import TrainerStatus as TrainerStatus
 
 from ._base._torch_private import has_step_hooks
@@ -131,6 +131,7 @@ class Trainer(OfThisProcess):
     _METHOD = Method.LOCAL
     _additions: Additions | None = None
     _is_stopped_by_peer = False
+    _is_in_block = False
 
     @classmethod
     def _with_additions(cls, additions: Additions, /, *arguments: Any, **settings: Any) -> Self:
@@ -237,12 +238,17 @@ class Trainer(OfThisProcess):
 
         The inner steps since the last outer step are discarded. With `last_round` they are averaged in a last, short round, for which
         the call waits until the other members have finished too or have ended their round. Gossip and PushSum then give all peers that
-        finish at this step the mean of their models."""
+        finish at this step the mean of their models.
+
+        Raises Unfinished if this peer has left the run. Within a `with` block, the end of the block raises it instead."""
         limit, averages = seconds(timeout), flag(last_round, "last_round")
         if self._has_left and self.status.left:  # the step in which an operator's request took effect has ended training
-            return self.status
-        status = self._role.finish(limit, averages)
-        self._leave()
+            status = self.status
+        else:
+            status = self._role.finish(limit, averages)
+            self._leave()
+        if not self._is_in_block:
+            end_if_left(self._role)
         return status
 
     def attach(self, optimizer: torch.optim.Optimizer) -> Any:
@@ -405,9 +411,15 @@ class Trainer(OfThisProcess):
                 self.close()
                 self._leave()
             raise
+        self._is_in_block = True
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> None:
+        self._end_block(kind)
+        if kind is None:
+            end_if_left(self._role)
+
+    def _end_block(self, kind: type[BaseException] | None) -> None:
         if self._island is not None and kind is None and not self._has_left and self._leaves:
             self._island.meet_at_end()
         if kind is None and self._role.phase in (Phase.TRAINING, Phase.FAILED):

@@ -6,9 +6,7 @@ from __future__ import annotations
 import contextlib
 import os
 import pathlib
-from typing import Literal, NoReturn
-
-from ..._serving import _tell
+from typing import Literal
 
 Note = Literal["settings", "command", "attached", "left", "model", "summary"]
 """The names of the files in the launcher's folder. The launcher writes the first two, and the program writes the others."""
@@ -26,12 +24,6 @@ def read(note: Note) -> str:
     with contextlib.suppress(KeyError, FileNotFoundError):
         return pathlib.Path(os.environ["PCCL_SHARE"], note).read_text("utf-8")
     return ""
-
-
-def end_without_export() -> NoReturn:
-    _tell("the program ends before its export, because this machine has left the run and lacks the final model")
-    # pccl/_runner.py replaces this exit status by the value of --unfinished-status.
-    raise SystemExit(0)
 
 
 def note_refusal(cause: str) -> None:

@@ -141,13 +141,11 @@ def sources_of(present: dict[str, str], whole: list[Checkpoint]) -> Iterator[Che
             yield one
 
 
-def lacks_final_model(store: Store, whole: list[Checkpoint]) -> bool:
-    """Returns whether the first of the checkpoints in `whole` has ended a run, and `model.safetensors` is missing, older or
-    revoked."""
-    if not whole or whole[0].stage is not Stage.FINISHED:
+def has_final_model(store: Store, whole: list[Checkpoint]) -> bool:
+    """Returns whether the first of the checkpoints in `whole` has ended a run, and `model.safetensors` has its model."""
+    if not whole or whole[0].stage is not Stage.FINISHED or not (present := present_model(store)):
         return False
-    present = present_model(store)
-    return not present or order_of(present) < order_of(_metadata_of(whole[0])) or not any(sources_of(present, whole))
+    return order_of(present) >= order_of(_metadata_of(whole[0])) and any(sources_of(present, whole))
 
 
 def export(

@@ -33,7 +33,7 @@ from ._catalogue import Catalogue
 from ._checkpoint import MODEL_FILE, Checkpoint, Stage, folder_name
 from ._claim import CLAIM_FILE, Claim
 from ._exit import excuse
-from ._export import is_other_end, lacks_final_model, order_of, present_model
+from ._export import has_final_model, is_other_end, order_of, present_model
 from ._job import Cancelled, Job
 from ._model_only import model_only
 from ._objects import Objects
@@ -606,12 +606,10 @@ class Saver:
         (job := Job(lambda: present_model(self._store))).wait()
         return not job.error and is_other_end(job.result(), self._lineage, self._founding)
 
-    def lacks_final_model(self) -> bool:
-        """Returns whether the directory has a final checkpoint whose model is not exported.
-
-        If the directory cannot be read, this peer knows that only after its own export has failed."""
-        (job := Job(lambda: lacks_final_model(self._store, self.catalogue.scan()))).wait()
-        return isinstance(self.error, NotExported) if job.error else bool(job.result())
+    def has_final_model(self) -> bool:
+        """Returns whether the directory can be read, and has the exported model of a finished run."""
+        (job := Job(lambda: has_final_model(self._store, self.catalogue.scan()))).wait()
+        return not job.error and bool(job.result())
 
     def withdraw_last(self) -> None:
         """Marks the last checkpoint as not final, because the run has another final model. A restart must not take this

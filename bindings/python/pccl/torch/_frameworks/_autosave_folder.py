@@ -28,9 +28,9 @@ from .._directory._reading import marked
 from .._directory._store import open_store
 from .._directory._team import Processes
 from .._training import _entry
-from . import _search, _start
+from . import _doubt, _search, _start
 from ._experiment import experiment_of, is_of_samples
-from ._facts import NO_SAMPLES, digest
+from ._facts import NO_SAMPLES
 from ._match import Obstacle, Program, Verdict, match
 from ._search import Found, Identity
 from ._training import (
@@ -46,6 +46,7 @@ from ._training import (
     Training,
     changes,
     differences,
+    digest,
     listed,
 )
 
@@ -54,7 +55,12 @@ _OBSTACLES = {
     Obstacle.ARRAY_INDEX: "it belongs to another task of a job array",
     Obstacle.OWNER: "a running program uses it",
     Obstacle.FINISHED_ELSEWHERE: "it has finished in the directory of an earlier start",
+    Obstacle.NAMED_CHECKPOINT: "the program names another checkpoint",
+    Obstacle.REPLACED: "a later run has replaced it",
+    Obstacle.DOUBT: "PCCL_OLD_RUN is ignore",
 }
+_NOT_WANTED = Obstacle.NAMED_CHECKPOINT, Obstacle.REPLACED, Obstacle.DOUBT
+"""The obstacles of an autosave that fits, and that the user has set aside."""
 
 
 class Stages:
@@ -111,6 +117,8 @@ def found_for_command(root: str) -> Found | None:
 
         A launcher can give each process other arguments, and all processes must find the same autosave. So with several
         processes, an equal command under `pccl-run` is enough."""
+        if one.autosave.is_replaced:
+            return False
         stored = one.autosave.training
         program = own.facts[PROGRAM]
         if is_one_of_several and program[LAUNCHED] == stored.facts.get(PROGRAM, {}).get(LAUNCHED) != "":
@@ -169,6 +177,8 @@ class AutosaveFolder:
         self._reading = contextlib.ExitStack()
         """Holds the mark that protects the chosen checkpoint from removal until the framework has loaded it."""
         self._earlier: list[str] = []
+        self._beginning: dict[str, Any] = {}
+        """How the run has begun: the checkpoint that the user has `named`, and the runs that it `replaces`."""
         self.catalogue: Catalogue[Entry]
         self._disk_space: DiskSpace
 
@@ -184,18 +194,27 @@ class AutosaveFolder:
         runs = sorted({*_search.runs_in(self._top), *_search.runs_of_earlier_starts(self._top, self._training)})
         return _search.found_in(self._top, runs, self._training, self._identity, set(stages.locks))
 
-    def _verdicts(self, previewed: Facts) -> list[tuple[Found, Verdict]]:
+    def _verdicts(self, previewed: Facts, named: str = "") -> list[tuple[Found, Verdict]]:
         """Returns each found autosave with the decision whether this program can load it, the most advanced one first."""
         facts = previewed | self._training.facts | {HASH: self._identity._asdict()}
         is_hidden = any(text.strip('"') in (NO_SAMPLES, "") for text in facts.get(DATA, {}).values())
         training = dataclasses.replace(self._training, facts=facts)
-        program = Program(training, not self._identity.data, self._other_arguments, is_hidden)
+        program = Program(
+            training=training,
+            needs_command=not self._identity.data,
+            other_arguments=self._other_arguments,
+            are_samples_hidden=is_hidden,
+            named=named,
+            own_runs=self.team.first(_runner.own_runs),
+            trusts_old_run=self.team.first(_doubt.answer) == "load",
+        )
         ordered = sorted(self._found, key=lambda one: (one.entry.progress, one.entry.head.get("time", 0)), reverse=True)
         return [(one, match(one.autosave, program)) for one in ordered]
 
     def _fitting(self) -> list[Found]:
         """Returns the autosaves that store a description of their training which matches all that is known of this one so far."""
-        return [one for one, verdict in self._verdicts({}) if not verdict.obstacle and one.entry.head["facts"]]
+        possible = (one for one, verdict in self._verdicts({}) if verdict.obstacle in (None, Obstacle.DOUBT))
+        return [one for one in possible if one.entry.head["facts"]]
 
     @property
     def needs_all_facts(self) -> bool:
@@ -223,13 +242,20 @@ class AutosaveFolder:
             kept = ". The checkpoint's optimizer keeps its settings" if OPTIMIZER in facts else ""
             _tell(f"since this training's checkpoint was saved, {listed(found)}{kept}")
 
-    def choose(self, previewed: Facts | None = None) -> None:
+    def choose(self, previewed: Facts | None = None, named: str = "") -> None:
         """Picks the most advanced autosave that this program can load, or else names a new folder for the training.
 
-        `previewed` has facts from a trial creation of the loaders and optimizers; `learn` will get the real ones later."""
-        previewed = self.team.first(lambda: previewed or {})
-        verdicts = self._verdicts(previewed)
-        self._chosen, verdict = next((one for one in verdicts if not one[1].obstacle), (None, Verdict(None, [])))
+        `previewed` has facts from a trial creation of the loaders and optimizers; `learn` will get the real ones later.
+        `named` is the path of the checkpoint from which the user asks to resume."""
+        previewed, named = self.team.first(lambda: (previewed or {}, named))
+        verdicts = self._verdicts(previewed, named)
+        considered = (None,) if self.team.first(_doubt.answer) == "ignore" else (None, Obstacle.DOUBT)
+        self._chosen, verdict = next((one for one in verdicts if one[1].obstacle in considered), (None, Verdict(None, [])))
+        if self._chosen and verdict.obstacle:
+            refuse(_doubt.question(self._top.at(self._chosen.run).url, self._chosen.autosave.is_final, verdict.differences))
+        set_aside = {one.name for one, verdict in verdicts if verdict.obstacle in _NOT_WANTED}
+        head = self._chosen.entry.head if self._chosen else {"named": named, "replaces": sorted(set_aside)}
+        self._beginning = {key: head[key] for key in ("named", "replaces") if head.get(key)}
         run = self._chosen.run if self._chosen else self._new_folder()
         self.catalogue = Catalogue(self._top.at(run), Claim(""), Entry)
         self._disk_space = DiskSpace(self.catalogue, 1)
@@ -262,7 +288,7 @@ class AutosaveFolder:
         assert verdict.obstacle is not None
         url = self._top.at(aside.run).url
         why = _OBSTACLES.get(verdict.obstacle) or listed(verdict.differences)
-        if aside.autosave.is_final:
+        if aside.autosave.is_final or verdict.obstacle in _NOT_WANTED:
             return _tell(f"the program starts as it would without the checkpoint {url}: {why}")
         steps = ["its own command"] if verdict.obstacle is Obstacle.COMMAND else []
         steps += ["the earlier values"] if verdict.obstacle is Obstacle.FACTS else []
@@ -333,6 +359,11 @@ class AutosaveFolder:
         training = dataclasses.replace(self._training, facts=self._facts_to_store())
         return int(digest(experiment_of(training, self._other_arguments, has_own_data)), 16) + 1
 
+    @property
+    def repeats(self) -> bool:
+        """Whether the program begins again on purpose: the user says so, or it has seen a finished run and differs from it."""
+        return self.team.first(_doubt.answer) == "ignore" or any(one.autosave.is_final for one in self._found)
+
     def check_is_other_run(self, lineage: int) -> None:
         """Raises if this program starts anew, but has joined a run (`lineage` is its id) that has already finished in this
         directory. That happens if a machine that left the last experiment early resumes it, because its state wins over a new
@@ -379,6 +410,7 @@ class AutosaveFolder:
             "earlier": self._earlier,
             "facts": self._facts_to_store(),
             "start": start,
+            **self._beginning,
         }
 
     def add(self, write: Callable[[str], str], position: int, is_final: bool, **more: Any) -> str:

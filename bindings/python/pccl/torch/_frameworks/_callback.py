@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import multiprocessing
 from collections.abc import Callable
 from typing import Any, Literal
@@ -13,6 +14,7 @@ from .._loop._loop_state import Framework, Loop
 from .._loop._participant import Participant, check_method, loop_of
 from .._loop._parts import Parts
 from .._trainer import Trainer, TrainerStatus
+from .._training._role import can_continue, end_if_left
 from ._autosave_folder import AutosaveFolder
 from ._clock_saves import ClockSaves
 from ._saves import Saves
@@ -78,17 +80,18 @@ class Callback:
         if self._saves is not None:
             self._saves.save_if_due(*kinds)
 
-    def _report_to_launcher(self) -> None:
+    def _end_if_left(self) -> None:
         """Gives `pccl-run --share` a summary of the training, and ends the program if the peer has left the run early.
 
         Call it before the framework's last hooks, which could export the unfinished model."""
+        role = self._loop_parts.method._role
         if self._saves is not None and self._saves.tally:
             _launcher.write("summary", self._saves.tally.summary())
-            if self._loop_parts.method.status.left:
-                _launcher.write("left")
-                # Only a main process may end here: Lightning would wait for the result of a child process that it has started.
-                if multiprocessing.parent_process() is None:
-                    _launcher.end_without_export()
+            # Lightning would report the exit of a child process as an error, so the launcher's wrapper of `fit` ends the parent.
+            if multiprocessing.parent_process() and role.status.left and not role.status.run_finished:
+                _launcher.write("left", json.dumps(can_continue(role)))
+                return
+        end_if_left(role)
 
     def _load_state(self, state: dict[str, Any]) -> None:
         """Passes `state` to `Participant.load_state_dict`. The framework must have loaded the model of the same checkpoint."""

@@ -9,6 +9,7 @@ import dataclasses
 from collections.abc import Callable
 from typing import Any, Literal
 
+from ... import _runner
 from ..._pccl import DirectoryFacts, Setup
 from ..._serving import _tell
 from .._directory._save_schedule import Costs, Effect, End, Ended, Stay
@@ -42,6 +43,7 @@ class ClockSaves(Saves):
     ) -> None:
         super().__init__(loop, role, tally)
         self._experiment = autosave_folder.experiment_hash(has_own_data)
+        self._repeats = autosave_folder.repeats
         self._loaded_lineage = 0
         """The run id in the checkpoint that the program has loaded, whether that is an autosave or one of its own."""
         self._ending = End("none", False, False)
@@ -61,13 +63,19 @@ class ClockSaves(Saves):
     def resume(self, data_hash: int, again: bool = False) -> None:
         self._autosave_folder.has_loaded()
         self._loaded_lineage = self._role.run.record.lineage
-        if self._autosave_folder.newest:
-            self._show_experiment()
+        self._show_experiment(is_saved=self._autosave_folder.newest is not None)
         if (loaded := self._autosave_folder.newest) and loaded.rollbacks > (record := self._role.run.record).rollbacks:
             self._role.set_up(dataclasses.replace(record, rollbacks=loaded.rollbacks).as_setup())
 
-    def _show_experiment(self) -> None:
-        self._role.set_up(Setup(directory=DirectoryFacts(lineage=self._role.run.record.lineage, data=self._experiment)))
+    def _show_experiment(self, is_saved: bool = True) -> None:
+        """Tells the trainer which experiment this is. `is_saved` says that the autosaves belong to the run of its state."""
+        facts = DirectoryFacts(
+            lineage=self._role.run.record.lineage,
+            data=self._experiment if is_saved else 0,
+            experiment=self._experiment,
+            repeats=self._repeats,
+        )
+        self._role.set_up(Setup(directory=facts))
 
     def look_for_end(self) -> None:
         self.is_behind = self._role.status.left
@@ -75,6 +83,7 @@ class ClockSaves(Saves):
     def begin(self, received: dict[str, Any], has_state: bool) -> None:
         if (lineage := self._role.run.record.lineage) != self._loaded_lineage:
             self._autosave_folder.check_is_other_run(lineage)
+        _runner.note_own_run(lineage)
         self._show_experiment()
         self._next = "regular"
         self._saved_step = self._loop.position.step

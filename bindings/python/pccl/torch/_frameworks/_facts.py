@@ -7,7 +7,6 @@ import contextlib
 import dataclasses
 import enum
 import functools
-import hashlib
 import importlib
 import json
 import os
@@ -21,7 +20,7 @@ import torch
 
 from .._base import _launcher
 from .._masters import layers_of
-from ._training import HYDRA, LAUNCHED, NAMED, OPTIMIZER, PROGRAM, SOURCE, Facts
+from ._training import HYDRA, LAUNCHED, NAMED, OPTIMIZER, PROGRAM, SOURCE, Facts, digest
 
 _OF_LAUNCH = re.compile(
     r"\0--(master.(port|addr)|rdzv.\w+|(node|machine).rank|main_process_(port|ip)|local.addr|gpu_ids|include)[=\0][^\0]*"
@@ -36,10 +35,11 @@ _NAMED_FILES = *_CONFIGURATIONS, ".json", ".sh", ".py"
 _SET_BY_PROGRAMS = "PL_GLOBAL_SEED", "PYTHONHASHSEED"
 """The environment variables into which a program writes its random seed. Their values do not come from the user."""
 _SECRET = re.compile(r"(?i)(hub|auth|access|api|hf)_?(token|key)|secret|password|^token$")
-
-
-def digest(*facts: Any) -> str:
-    return hashlib.sha256(repr(facts).encode()).hexdigest()[:10]
+"""Matches the names of settings whose values are secret, whatever their type is."""
+_HAS_SECRET_TEXT = re.compile(r"(?i)key|token|credential|passw|passphrase|pwd|auth|cookie|bearer|signature|webhook|dsn|connection")
+"""Matches the names of settings in which a text can be a secret."""
+_SECRET_TEXT = re.compile(r"://[^/]*@|://.*\?|pccl://|PRIVATE KEY|\b(hf_|sk-|gh[ps]_|xox.-|AKIA|ASIA|eyJ)[\w-]{16}")
+"""Matches a URL with a user or a query, a join string, a private key, and the tokens of common services."""
 
 
 NO_SAMPLES = digest(0)
@@ -197,7 +197,8 @@ def flat(settings: Any, left_out: str = r"(?!)", directory: str = "") -> dict[st
         text = json.dumps(value, sort_keys=True)
         for path in (os.path.abspath(directory), directory) if directory.strip("./") else ():
             text = text.replace(json.dumps(path)[:-1], '"DIRECTORY')
-        yield name, digest(text) if len(text) > _LONGEST_TEXT or _SECRET.search(name) else text
+        is_secret = _SECRET.search(name) or _SECRET_TEXT.search(text) or ('"' in text and _HAS_SECRET_TEXT.search(name))
+        yield name, digest(text) if len(text) > _LONGEST_TEXT or is_secret else text
 
     try:
         return dict(walk("", _plain(settings)))

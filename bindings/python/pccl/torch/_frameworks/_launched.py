@@ -12,6 +12,7 @@ from typing import Any
 
 from ..._serving import _tell
 from .._base import _launcher
+from .._base._unfinished import end_without_export
 from .._methods import AutoDiLoCo
 from ._callback import Callback
 
@@ -61,9 +62,9 @@ def _attached(kind: str, owner: Any, at: int) -> Iterator[Any]:
         raise
     finally:
         owner.callbacks[:] = [one for one in owner.callbacks if one is not callback]
-    # Lightning can train in child processes, so the launcher's note is checked as well as this process's status.
-    if (callback.status and callback.status.left) or _launcher.read("left"):
-        _launcher.end_without_export()
+    # Lightning can train in child processes, which leave this note.
+    if note := _launcher.read("left"):
+        end_without_export(can_continue=json.loads(note))
 
 
 def train(original: Callable[..., Any], trainer: Any, /, *arguments: Any, **named: Any) -> Any:

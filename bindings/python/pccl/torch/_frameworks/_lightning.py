@@ -284,8 +284,6 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         self._averages = None
         while self._early_orders:
             self._early_orders.pop().close()
-        if self._is_behind:
-            PATCHES.apply("export after the end", trainer, self)
         if self._saves is not None:
             self._saves.close()
 
@@ -309,7 +307,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         self.participant.finish()
         self._take_averages()
         self._save_on_order(trainer)
-        self._report_to_launcher()
+        self._end_if_left()
 
     def on_train_epoch_start(self, trainer: Any, pl_module: Any) -> None:
         if self.participant is not None:

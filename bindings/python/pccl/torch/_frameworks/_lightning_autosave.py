@@ -17,8 +17,8 @@ from .._loop._data_check import describe_data, hash_of
 from .._loop._data_order import length_of
 from . import _lightning_private as private
 from ._autosave_folder import AutosaveFolder
-from ._facts import digest, first_seed, flat, of_model, of_optimizers, shapes_of
-from ._training import DATA, DATA_MODULE, HYPERPARAMETER, MODEL, SPLIT, TRAINER, Facts
+from ._facts import first_seed, flat, of_model, of_optimizers, shapes_of
+from ._training import DATA, DATA_MODULE, HYPERPARAMETER, MODEL, SPLIT, TRAINER, Facts, digest
 
 _OF_TRAINER = (
     "max_epochs min_epochs max_steps min_steps accumulate_grad_batches gradient_clip_val gradient_clip_algorithm precision "
@@ -163,10 +163,13 @@ def restore(
     named: dict[str, Any],
     previewed: Facts,
 ) -> None:
-    """Chooses an autosave and loads it in place of the checkpoint that the program has asked for.
+    """Chooses an autosave and loads it, unless the user has named another checkpoint.
 
     `load` is Lightning's own function. If no autosave fits, it is called with its original `arguments` and `named` arguments."""
-    autosave_folder.choose(previewed)
+    asked = str((arguments[0] if arguments else named.get("checkpoint_path")) or "")
+    # Lightning has already replaced the words "last" and "hpc" by a path. With such a file, the program asks for the latest state.
+    is_latest = os.path.basename(asked).startswith(("last", "hpc_ckpt"))
+    autosave_folder.choose(previewed, "" if not asked or is_latest else asked if "://" in asked else os.path.realpath(asked))
     if not autosave_folder.checkpoint:
         return load(*arguments, **named)
     warnings.filterwarnings("ignore", "The dirpath has changed")

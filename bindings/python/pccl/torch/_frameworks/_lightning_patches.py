@@ -52,6 +52,5 @@ PATCHES = Table(
         Patch("autosave", "fit_loop", "on_advance_end", "_end_epoch", True),
         # Lightning's SIGTERM handler would end the program without a save. The connector still calls the program's own handler.
         Patch("save after SIGTERM", "_signal_connector", "_sigterm_notifier_fn", "_on_sigterm", True),
-        Patch("export after the end", "", "save_checkpoint", "_save_unless_present"),
     ],
 )

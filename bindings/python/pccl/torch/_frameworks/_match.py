@@ -6,7 +6,7 @@ import enum
 from typing import NamedTuple
 
 from ._experiment import CONTENT, changes_experiment, is_of_samples, without_drawn
-from ._training import SOURCE, Difference, Training, differences
+from ._training import NAMED, SOURCE, Difference, Training, differences
 
 
 class Autosave(NamedTuple):
@@ -21,6 +21,12 @@ class Autosave(NamedTuple):
     """Whether another running process saves in this autosave's folder, or has loaded the autosave."""
     is_stage: bool = False
     """Whether this autosave's run is an earlier stage of an unfinished training that this program could resume."""
+    lineage: int = 0
+    """The id of the autosave's run, or 0 if it has not stored one."""
+    named: str = ""
+    """The checkpoint that the user had named when the autosave's run began, or an empty string."""
+    is_replaced: bool = False
+    """Whether a later start has begun another run in place of this one, at the user's request."""
 
 
 class Program(NamedTuple):
@@ -35,6 +41,12 @@ class Program(NamedTuple):
     """The names of the framework's arguments that can change without making the training another experiment."""
     are_samples_hidden: bool = False
     """Whether the data set's samples cannot be compared, because reading one would run the program's code."""
+    named: str = ""
+    """The checkpoint from which the user asks to resume, or an empty string."""
+    own_runs: frozenset[int] = frozenset()
+    """The ids of the runs in which the program has taken part under its present `pccl-run`."""
+    trusts_old_run: bool = False
+    """Whether the user has said that a change of the code or the data does not matter."""
 
 
 class Obstacle(enum.Enum):
@@ -45,6 +57,10 @@ class Obstacle(enum.Enum):
     ARRAY_INDEX = enum.auto()
     OWNER = enum.auto()
     FINISHED_ELSEWHERE = enum.auto()
+    NAMED_CHECKPOINT = enum.auto()
+    REPLACED = enum.auto()
+    DOUBT = enum.auto()
+    """Only the user can know whether the autosave still fits, so the program must not simply begin again either."""
 
 
 class Verdict(NamedTuple):
@@ -77,7 +93,28 @@ def _can_have_shuffled(autosave: Autosave, own: Training) -> bool:
     return (is_unseeded or own.is_restart_of(stored)) and stored.has_launch_of(own) and stored.has_index_of(own)
 
 
+def _is_of_code(one: Difference) -> bool:
+    return one.group == SOURCE or (one.group == NAMED and one.name.endswith(".py"))
+
+
 def match(autosave: Autosave, program: Program) -> Verdict:
+    """Decides whether the program loads the autosave. An autosave that fits still gives way to what the user has asked for."""
+    if (verdict := _compare(autosave, program)).obstacle:
+        return verdict
+    has_same_job = program.training.has_job_of(autosave.training)
+    if autosave.is_replaced:
+        return Verdict(Obstacle.REPLACED, verdict.differences)
+    if program.named not in ("", autosave.named) and not has_same_job:
+        return Verdict(Obstacle.NAMED_CHECKPOINT, verdict.differences)
+    if program.trusts_old_run or autosave.is_stage:
+        return verdict
+    if autosave.is_final:
+        return verdict if has_same_job or autosave.lineage in program.own_runs else Verdict(Obstacle.DOUBT, [])
+    edits = list(filter(_is_of_code, verdict.differences))
+    return Verdict(Obstacle.DOUBT, edits) if edits else verdict
+
+
+def _compare(autosave: Autosave, program: Program) -> Verdict:
     stored = autosave.training
     own = program.training
     found = differences(stored, own)
@@ -94,6 +131,6 @@ def match(autosave: Autosave, program: Program) -> Verdict:
     if autosave.is_stage or own.is_restart_of(stored):
         blocking = [one for one in chosen if one.group != SOURCE or not autosave.is_stage]
         return Verdict(Obstacle.FACTS, blocking) if blocking else Verdict(None, found)
-    if found:
-        return Verdict(Obstacle.FACTS, found)
-    return Verdict(None if autosave.is_in_own_directory else Obstacle.FINISHED_ELSEWHERE, [])
+    if blocking := [one for one in found if not (program.trusts_old_run and _is_of_code(one))]:
+        return Verdict(Obstacle.FACTS, blocking)
+    return Verdict(None if autosave.is_in_own_directory else Obstacle.FINISHED_ELSEWHERE, found)

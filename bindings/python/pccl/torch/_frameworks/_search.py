@@ -14,9 +14,8 @@ from .._directory._checkpoint import Stage
 from .._directory._claim import Claim
 from .._directory._entry import Entry
 from .._directory._store import Store
-from ._facts import digest
 from ._match import Autosave, obstacle_of_place
-from ._training import DATA, EARLIER, HASH, OPTIMIZER, SPLIT, STAMP, Training, changes
+from ._training import DATA, EARLIER, HASH, OPTIMIZER, SPLIT, STAMP, Training, changes, digest
 
 _STAMPED = re.compile(rf"[^/]*{STAMP.pattern}[^/]*")
 LOOK_S = 0.1
@@ -43,6 +42,11 @@ class Found(NamedTuple):
     """The path of the folder that holds all autosaves of this autosave's training."""
     entry: Entry
     autosave: Autosave
+
+    @property
+    def name(self) -> str:
+        """A name of the autosave's run that stays the same if the directory moves."""
+        return f"{self.run.rpartition('/')[2]}/{self.entry.lineage}"
 
     @property
     def path(self) -> str:
@@ -114,7 +118,18 @@ def found_in(top: Store, runs: list[str], own: Training, identity: Identity | No
         for entry in _candidates(Catalogue(store, Claim.read(store) or Claim(""), Entry).scan()):
             stored = identity if identity and name == str(identity) and not entry.head["facts"] else identity_in(entry.head)
             training = _training_in(entry.head, stored, os.path.dirname(parent))
-            found.append(Found(run, entry, Autosave(training, entry.stage is Stage.FINISHED, parent == top.root, has_owner)))
-    unfinished = [one.autosave for one in found if not one.autosave.is_final and not obstacle_of_place(one.autosave, own)]
+            autosave = Autosave(
+                training=training,
+                is_final=entry.stage is Stage.FINISHED,
+                is_in_own_directory=parent == top.root,
+                has_owner=has_owner,
+                lineage=entry.lineage,
+                named=entry.head.get("named", ""),
+            )
+            found.append(Found(run, entry, autosave))
+    replaced = {name for one in found for name in one.entry.head.get("replaces", ())}
+    found = [one._replace(autosave=one.autosave._replace(is_replaced=one.name in replaced)) for one in found]
+    resumable = [one.autosave for one in found if not one.autosave.is_final and not one.autosave.is_replaced]
+    unfinished = [one for one in resumable if not obstacle_of_place(one, own)]
     stages = {name for one in unfinished for name in one.training.facts.get(EARLIER, {}).values()}
     return [one._replace(autosave=one.autosave._replace(is_stage=name_of_run(one.entry.head) in stages)) for one in found]

@@ -11,8 +11,22 @@ import re
 
 from ... import _runner
 from ._experiment import CONTENT, is_id
-from ._facts import command_hash, command_words, digest, of_program, written_text
-from ._training import ARGUMENT, BASE, DATA_MODULE, HYDRA, HYPERPARAMETER, MODEL, ORIGIN, STAMP, TRAINER, Facts, Training, is_seed
+from ._facts import command_hash, command_words, of_program, written_text
+from ._training import (
+    ARGUMENT,
+    BASE,
+    DATA_MODULE,
+    HYDRA,
+    HYPERPARAMETER,
+    MODEL,
+    ORIGIN,
+    STAMP,
+    TRAINER,
+    Facts,
+    Training,
+    digest,
+    is_seed,
+)
 
 _ARRAY_INDICES = (
     "SLURM_ARRAY_TASK_ID",
@@ -24,6 +38,8 @@ _ARRAY_INDICES = (
     "AWS_BATCH_JOB_ARRAY_INDEX",
     "BATCH_TASK_INDEX",
 )
+_JOB_IDS = "PCCL_JOB_ID", "SKYPILOT_TASK_ID", "SLURM_JOB_ID"
+"""The variables that identify a job across its restarts. Kubernetes has none, so its manifest sets the first."""
 _WORKERS = re.compile(r"(?m)(^|\0)[ \t+]*[\w.-]*workers[ \t]*[=:\0][ \t]*\d+(?=$|\0)")
 """Matches a setting of the number of workers, as an option of a command or as a line of a configuration file."""
 _WEIGHT_FILES = ".safetensors", ".bin", ".pt", ".pth", ".ckpt"
@@ -97,6 +113,14 @@ def recipe_hash(directory: str) -> str:
     return digest(_WORKERS.sub("", "\0".join(map(without_base, command_words()))))
 
 
+def _job() -> str:
+    """Returns a hash of the scheduler's job, or an empty string.
+
+    A job with a terminal does not count, because a person can run many trainings in it, and change their data in between."""
+    job = next(filter(None, map(os.environ.get, _JOB_IDS)), "")
+    return digest(job) if job and not os.isatty(0) else ""
+
+
 def describe(directory: str, facts: Facts, is_unseeded: bool = False) -> Training:
     """Returns the description of this training, made of the framework's `facts` and those of the program and its job.
 
@@ -111,5 +135,6 @@ def describe(directory: str, facts: Facts, is_unseeded: bool = False) -> Trainin
         array_index=next(filter(None, map(os.environ.get, _ARRAY_INDICES)), ""),
         launcher=digest(file) if (file := _runner.leave_file()) else "",
         start=_runner.earlier_starts(),
+        job=_job(),
         drawn=_drawn_in(facts) + [CONTENT] * is_unseeded,
     )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import hashlib
 import re
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -60,6 +61,8 @@ class Training:
     """A hash that identifies the `pccl-run` that has started the program."""
     start: int = 0
     """How many times the same `pccl-run` process had started the program before this start."""
+    job: str = ""
+    """A hash that identifies the job of Slurm, SkyPilot or Kubernetes across its restarts. It is empty outside such a job."""
     drawn: list[str] | None = None
     """The names of the facts that the program seems to generate anew at each start, such as a random seed.
 
@@ -76,8 +79,12 @@ class Training:
         launched = {one.facts.get(PROGRAM, {}).get(LAUNCHED) or None for one in (self, other)} - {None}
         return self.recipe == other.recipe != "" or (self.command == other.command and len(launched) < 2)
 
+    def has_job_of(self, other: Training) -> bool:
+        """Returns whether the same `pccl-run`, or the same job of a scheduler, has started both trainings."""
+        return self.launcher == other.launcher != "" or self.job == other.job != ""
+
     def is_restart_of(self, other: Training) -> bool:
-        return self.launcher == other.launcher != "" and self.start > other.start
+        return self.start > other.start if self.launcher == other.launcher != "" else self.has_job_of(other)
 
     def has_index_of(self, other: Training) -> bool:
         return self.array_index is None or other.array_index is None or self.array_index == other.array_index
@@ -124,6 +131,15 @@ def _names(group: str, then: dict[str, str], now: dict[str, str]) -> Iterable[st
     return now if group == EARLIER else then.keys() | now.keys()
 
 
+def digest(*facts: object) -> str:
+    return hashlib.sha256(repr(facts).encode()).hexdigest()[:10]
+
+
+def _are_equal(stored: str | None, own: str | None) -> bool:
+    """Returns whether two values of a fact are equal. A stored autosave can have the text of a value that is now hashed."""
+    return own in (stored, digest(stored))
+
+
 def changes(stored: Facts, own: Facts) -> list[Difference]:
     """Returns the facts that differ between `stored` and `own`, in the groups that both have."""
     return [
@@ -131,7 +147,7 @@ def changes(stored: Facts, own: Facts) -> list[Difference]:
         for group in own
         if group in stored
         for name in sorted(_names(group, stored[group], own[group]))
-        if stored[group].get(name) != own[group].get(name) and not is_mark_of_loading(group, name)
+        if not _are_equal(stored[group].get(name), own[group].get(name)) and not is_mark_of_loading(group, name)
     ]
 
 

@@ -22,6 +22,7 @@ from typing import Any
 
 import torch
 
+from .._base._unfinished import Unfinished
 from .._loop._data_order import length_of
 from .._training._record import StopCause
 from . import _transformers_autosave as autosave
@@ -218,8 +219,6 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
     def on_train_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         self._finish(control)
         self._end(self._training)
-        if self._is_behind and self._trainer is not None:
-            PATCHES.apply("export after the end", self._trainer, self)
 
     def _finish(self, control: Any) -> None:
         assert self.participant is not None
@@ -228,9 +227,12 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
             self._loop.report(StopCause.EARLY_STOP)
         self.participant.finish()
         self._save_if_due("last", "final")
-        self._report_to_launcher()
-        status = self.participant.status
-        keeps = status.left or status.run_finished or (self._neighbours and self._neighbours.were_seen)
+        try:
+            self._end_if_left()
+        except Unfinished:
+            self._end(self._training)
+            raise
+        keeps = self.participant.status.run_finished or (self._neighbours and self._neighbours.were_seen)
         if keeps and self._trainer is not None and self._trainer.args.save_total_limit == 1:
             # With a limit of 1, Transformers would now remove all checkpoints except the best one, including the latest.
             self._training.enter_context(replaced(self._trainer.args, "save_total_limit", 2))

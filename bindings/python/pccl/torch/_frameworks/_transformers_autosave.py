@@ -27,9 +27,9 @@ from .._loop._data_order import length_of
 from ._autosave_folder import AutosaveFolder, found_for_command, refuse, stage_of, stages
 from ._callback import Callback
 from ._experiment import ARGUMENTS
-from ._facts import digest, first_seed, flat, of_model, of_optimizers, shapes_of
+from ._facts import first_seed, flat, of_model, of_optimizers, shapes_of
 from ._patches import replaced
-from ._training import ADAPTER, ARGUMENT, CONFIGURATION, DATA, MODEL, TRAINER, Facts
+from ._training import ADAPTER, ARGUMENT, CONFIGURATION, DATA, MODEL, TRAINER, Facts, digest
 from ._transformers_patches import PATCHES, RUN_EPOCH, SAVE
 
 _SETTINGS = "learning_rate num_train_epochs max_steps lr_scheduler_type warmup_steps weight_decay optim max_grad_norm".split()
@@ -50,12 +50,18 @@ _shown: dict[str, dict[str, str]] = {}
 
 Each path maps to the name of the model with which its training began. Only `AutosaveFolder` decides later whether one of them
 fits."""
+_latest: set[str] = set()
+"""The ordinary checkpoints that `get_last_checkpoint` has returned. A script that passes one asks for the latest state."""
 
 
-def last_checkpoint(root: str) -> str | None:
-    """Returns the path of this command's autosave in `root` for the patched `get_last_checkpoint` of Transformers, or None.
+def last_checkpoint(root: str, own: str | None) -> str | None:
+    """Returns the result of the patched `get_last_checkpoint` of Transformers, whose original has found `own` in `root`.
 
-    Many scripts refuse a non-empty output directory in which that function finds nothing."""
+    Without such a checkpoint, it returns this command's autosave, or None. Many scripts refuse a non-empty output directory in
+    which that function finds nothing."""
+    if own:
+        _latest.add(os.path.realpath(own))
+        return own
     if not (found := found_for_command(root)):
         return None
     _shown.setdefault(os.path.realpath(root), {})[os.path.realpath(found.path)] = found.entry.head["origin"]
@@ -70,6 +76,12 @@ def _own_checkpoint(root: str, asked: Any, shown: Collection[str]) -> Any:
     if asked is True and shown:
         return inspect.unwrap(importlib.import_module("transformers.trainer_utils").get_last_checkpoint)(root)
     return None if isinstance(asked, str | os.PathLike) and os.path.realpath(asked) in shown else asked
+
+
+def _named(asked: Any) -> str:
+    """Returns the path of the checkpoint that the user has named in `resume_from_checkpoint`, or an empty string."""
+    path = os.path.realpath(asked) if asked and isinstance(asked, str | os.PathLike) else ""
+    return "" if path in _latest else path
 
 
 def _origin(model: Any) -> str:
@@ -179,7 +191,7 @@ def _has_own_optimizer(trainer: Any) -> bool:
     return (is_given or overrides("create_optimizer")) and not overrides("create_optimizer_and_scheduler")
 
 
-def _choose(trainer: Any, autosave_folder: AutosaveFolder, stack: contextlib.ExitStack) -> None:
+def _choose(trainer: Any, autosave_folder: AutosaveFolder, named: str, stack: contextlib.ExitStack) -> None:
     """Chooses the autosave, and first creates the optimizer if the choice depends on its settings.
 
     The Trainer itself creates it only after it has loaded a checkpoint. DeepSpeed's optimizer is described by its configuration
@@ -188,7 +200,7 @@ def _choose(trainer: Any, autosave_folder: AutosaveFolder, stack: contextlib.Exi
         stack.callback(PATCHES.apply("facts of a training", trainer, _OptimizerFacts(autosave_folder)).undo)
         if autosave_folder.needs_all_facts or (autosave_folder.has_candidate and _has_own_optimizer(trainer)):
             _make_optimizer(trainer)
-    autosave_folder.choose()
+    autosave_folder.choose(named=named)
     stack.callback(autosave_folder.has_loaded)
 
 
@@ -203,12 +215,13 @@ def resume(trainer: Any, train: Callable[..., Any], /, resume_from_checkpoint: A
     root = str(trainer.args.output_dir)
     handler = trainer.callback_handler
     shown = _shown.get(os.path.realpath(root), {})
+    wants_latest = resume_from_checkpoint is True
     resume_from_checkpoint = _own_checkpoint(root, resume_from_checkpoint, shown)
     with contextlib.ExitStack() as stack:
         for callback in [one for one in handler.callbacks if isinstance(one, Callback) and one._autosaves]:
             autosave_folder = _autosave_folder(trainer, callback.settings.get("name"))
             callback._autosave_folder = autosave_folder
-            _choose(trainer, autosave_folder, stack)
+            _choose(trainer, autosave_folder, "" if wants_latest else _named(resume_from_checkpoint), stack)
             if not (resume_from_checkpoint := autosave_folder.checkpoint or resume_from_checkpoint):
                 _refuse_trained_start(trainer.model, shown)
                 if autosave_folder.team.rank == 0 and len(stages.folders) == 1:

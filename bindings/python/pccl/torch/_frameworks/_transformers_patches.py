@@ -38,6 +38,5 @@ PATCHES = Table(
         Patch("facts of a training", "", "create_optimizer", "note_optimizer"),
         Patch("resumption", "", "train", "resume", True),
         Patch("resumption of a finished run", "", RUN_EPOCH, "skip_epoch"),
-        Patch("export after the end", "", "save_model", "_save_unless_present"),
     ],
 )

@@ -318,10 +318,9 @@ class Autosave(Checkpointer):
             is_whole = saver.await_team()
             is_present = isinstance(saver.error and saver.error.__cause__, FileExistsError)
             failure = saver.failure if saver.team.rank == 0 else None
-            if failure and not end.is_harmless(status.left, is_present):
-                # A peer that loads the final checkpoint finishes the run, even if it has failed to export the model.
-                if not self._role.run.is_finished or saver.lacks_final_model():
-                    note_unsaved(saver.url, failure)
+            # The save has failed without harm if another peer has written the final model into the same directory.
+            if failure and not end.is_harmless(status.left, is_present) and not saver.has_final_model():
+                note_unsaved(saver.url, failure)
             if is_whole:
                 self._confirm_end(stage is Stage.FINISHED, has_saved=write is not None)
         finally:

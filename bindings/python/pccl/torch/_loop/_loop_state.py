@@ -8,14 +8,12 @@ from __future__ import annotations
 import contextlib
 import functools
 import json
-import sys
 import warnings
 import weakref
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from ... import _runner
 from ..._errors import PCCLError
 from ..._pccl import Setup, StepReport
 from ..._serving import _tell
@@ -514,10 +512,6 @@ class Loop:
         # An exception can have interrupted the optimizer's step while its learning rates were scaled.
         self._rates.restore()
         if self._life.in_run:
-            cause = sys.exc_info()[1]
-            is_chosen = cause is None or (isinstance(cause, SystemExit) and not cause.code)
-            if is_chosen and not self._role.context.is_local and self.position.count < (self.length or 0):
-                _runner.note_left_unfinished()
             self._end(is_orderly=False)
 
     def _end(self, is_orderly: bool) -> None:
@@ -529,7 +523,7 @@ class Loop:
         if self._life.in_run:
             self.report(Event.STOP)
         try:
-            self._method.__exit__(None if is_orderly else RuntimeError, None, None)
+            self._method._end_block(None if is_orderly else RuntimeError)
         finally:
             if (island := self._method._island) and (self._owns_island or self._method._has_left):
                 island.close()

@@ -32,6 +32,7 @@ from .._state._outer_device import outer_state_device
 from .._trainer import Trainer, TrainerStatus, call_with_additions
 from .._training import _entry
 from .._training._record import StopCause
+from .._training._role import end_if_left
 from ._accumulation import Accumulation, obstacle_in
 from ._autosave import Autosave
 from ._data_order import length_of
@@ -117,9 +118,9 @@ class Participant:
         loader: A DataLoader, or a list of them. Without `epochs`, each peer reads all of it, starting at its own offset.
             With `epochs`, it can be wrapped, or be `range(steps)` for a program that draws its own batches.
         epochs: The number of epochs that the peers share. Together they train on each sample once per epoch.
-        scale_lr: With `epochs`, True compensates for each peer seeing fewer samples: the run divides `accumulation` among the
+        scale_lr: With `epochs`, the run compensates for each peer seeing fewer samples: it divides `accumulation` among the
             machines, and multiplies the learning rate by up to the number of machines that remain after that division.
-            False only suppresses the line in the log that suggests this option.
+            Pass False if the program has raised its learning rate for that itself.
         accumulation: With `epochs`, the number of batches per optimizer step on a single machine, or the `Accelerator` that has
             this number. With a number, divide each loss by `peer.accumulation`, and make a step if `peer.ends_step`. Clip with
             `peer.clip_grad_norm_`.
@@ -161,6 +162,8 @@ class Participant:
     missed_epoch = _Computed(lambda peer: bool((shared := peer._loop_parts.shared) and shared.has_missed_epoch))
     """Whether the run has moved past the current epoch of the loop over `epochs` without this peer, as during an outage. The
     model is then not the one from the end of this epoch, so do not save or report it under this epoch's number."""
+    _ends_program = True
+    """Whether `finish` raises `Unfinished`. A `with` block and a framework's callback do that at their own end."""
 
     def __init__(
         self,
@@ -241,7 +244,7 @@ class Participant:
         self._loop_parts: Parts = parts
         me = weakref.proxy(self)
         total_steps = shared.total_steps if shared else options.total_steps
-        self._loop: Loop = (EpochLoop if shared else Loop)(parts, total_steps, owns_island, lambda: me.finish())
+        self._loop: Loop = (EpochLoop if shared else Loop)(parts, total_steps, owns_island, lambda: me._finish())
         self._state = PeerState(self._loop, parts)
         self._stops_with_others = self._framework.shares_early_stop and not isinstance(self._entry, Island)
         self._loop.report(StopCause.HALT if self._stops_with_others else None)
@@ -322,11 +325,6 @@ class Participant:
         self._loop_parts.registered.warn_of_risks((shared := self._loop_parts.shared) is not None)
         if shared and (advice := self._division.advice(shared.per_step)):
             _tell(advice)
-        if self._loop_options.scale_lr is None:
-            _tell(
-                "each peer makes only a part of one machine's steps, so the model can end worse. Pass scale_lr=True, or "
-                "scale_lr=False if the program has raised its learning rate for that itself"
-            )
 
     def step(self, loss: Any = None, *, samples: float | None = None) -> TrainerStatus:
         """Reports a training step to the run. Call it after each step of the optimizer and its schedulers.
@@ -360,7 +358,7 @@ class Participant:
         ends_round = status.outer_step and not self._role.context.traits.applies_on_arrival
         is_stopped = self._stops_with_others and status.outer_step and self._role.run.is_stopped
         if status.left or status.run_finished:
-            self.finish()
+            self._finish()
         elif is_stopped:
             status = self._stop_with_peer(status)
         elif losses:
@@ -379,7 +377,7 @@ class Participant:
         the program that it has made fewer."""
         if is_early := not self.done:
             self.method._is_stopped_by_peer = True
-        self.finish()
+        self._finish()
         if is_early:
             warnings.warn(
                 f"this peer ends its training early, at step {self.steps}: another peer's program has stopped, and fewer than "
@@ -439,7 +437,7 @@ class Participant:
     def metrics(self) -> dict[str, float]:
         """Returns numbers for the program's log, such as the world size and the bytes sent. Their names begin with "pccl/"."""
         status = self.status
-        names = ("epoch", "samples_per_s", "time_left_s", *["lr_factor"] * bool(self._loop_options.scale_lr))
+        names = ("epoch", "samples_per_s", "time_left_s", *["lr_factor"] * self._loop_options.scale_lr)
         metrics = {
             "pccl/world_size": status.world_size,
             "pccl/outer_step": status.outer_steps,
@@ -492,7 +490,15 @@ class Participant:
         ended. A program that loads the final model and then that state, and has no steps left, keeps that model.
 
         If the call comes before `total_steps`, the run can continue later. Pass `early_stop` to finish the run for good
-        instead."""
+        instead.
+
+        If this peer has left the run, the call raises `Unfinished`. Within a `with` block, the end of the block raises it
+        instead, so that the program can save first. Without such a block, `keep_state` leaves that exit to the program."""
+        self._finish(keep_state, early_stop)
+        if self._ends_program and not keep_state:
+            end_if_left(self._role)
+
+    def _finish(self, keep_state: bool = False, early_stop: bool = False) -> None:
         if not self.in_run:
             return
         try:
@@ -508,6 +514,7 @@ class Participant:
 
     def __enter__(self) -> Self:
         self.join()
+        self._ends_program = False
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> None:
@@ -516,6 +523,7 @@ class Participant:
             self._loop.report(Event.UPDATE)
         if kind is None:
             self.finish()
+            end_if_left(self._role)
             return
         with ignoring_dead_workers():
             self.leave()
@@ -526,6 +534,7 @@ def loop_of(peer: Participant, framework: Framework) -> tuple[Loop, Parts]:
 
     It also applies `framework.unfreezes`, because a subclass of the callback can have created the participant without the
     argument `_framework`."""
+    peer._ends_program = False
     if framework.unfreezes and not peer._framework.unfreezes and (model := peer._role.model.root) is not None:
         peer._framework = framework
         peer._role.include(peer._additions(model))

@@ -21,6 +21,7 @@ from ..._errors import PCCLError, Reason
 from ..._pccl import Setup, StepReport
 from ..._serving import _tell
 from ..._tensors import view
+from .._base._unfinished import end_without_export
 from .._island import IslandError
 from .._layouts._choice import choose_cut
 from .._layouts._cut import Cut
@@ -179,7 +180,7 @@ class Role:
             if error._reason != Reason.RUN_FINISHED or self.phase is not Phase.MADE:
                 raise
             # The run has already finished. Exit, because the rest of the program would save an untrained model.
-            raise SystemExit(0) from None
+            end_without_export(can_continue=False)
         self.context.masters.tell()
 
     def _join(self, limit: float | None) -> tuple[Any, ...]:
@@ -491,3 +492,14 @@ class Role:
         raise ValueError(
             "invalid argument: state is that of a replica that follows, which has no outer state. Pass that of the first replica"
         )
+
+
+def can_continue(role: Role) -> bool:
+    """Returns whether a restart can continue the run that this peer has left."""
+    return role.run.outcome.model == "open"
+
+
+def end_if_left(role: Role) -> None:
+    """Raises `Unfinished` if this peer has left its run without the final model."""
+    if role.status.left and not role.status.run_finished:
+        end_without_export(can_continue(role))
