@@ -414,7 +414,7 @@ int main(int argc, char **argv) {
     }
     if (pccl::tls::is_join_string(options.master)) {
         if (const auto parsed = pccl::tls::parse_join_string(options.master); !parsed) {
-            say("pccl-run", "--master is damaged: " + parsed.what());
+            say("pccl-run", "--master is damaged: " + parsed.error().what);
             return kExitUsage;
         }
     }

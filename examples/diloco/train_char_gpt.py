@@ -200,6 +200,8 @@ class Peer:
                     now = time.monotonic()
                     self.outer_step(status, progress, losses, now - began, status.blocked_s - blocked, status.tx_bytes - sent)
                     losses, began = [], time.monotonic()
+            if status.left and options.checkpoint:  # `finish` ends the program of a peer that has left
+                self.save()
             status = trainer.finish()
         finally:
             progress.close()

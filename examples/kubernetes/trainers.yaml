@@ -19,9 +19,12 @@ spec:
       containers:
         - name: trainer
           image: registry.example/my-trainer:1  # an image that is built from pccl, with your program
-          command: [pccl-run, --unfinished-status, "75", --grace, 2m, python, /app/train.py]
+          command: [pccl-run, --grace, 2m, python, /app/train.py]
           args: [--checkpoint, /checkpoints/model.pccl, --resume]
-          env: [{name: PCCL_MASTER, valueFrom: {secretKeyRef: {name: pccl-join, key: token}}}]
+          env:
+            - {name: PCCL_MASTER, valueFrom: {secretKeyRef: {name: pccl-join, key: token}}}
+            - name: PCCL_JOB_ID  # a later pod of this job then loads the autosave of a finished training
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['batch.kubernetes.io/controller-uid']"}}
           ports: [{name: peers, containerPort: 48149}]
           readinessProbe:  # the trainer has the run's state
             exec: {command: [sh, -c, 'cat "${TMPDIR:-/tmp}"/pccl-run-*/leave.joined || cat /dev/shm/pccl-run-*/leave.joined']}

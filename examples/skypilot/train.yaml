@@ -25,4 +25,4 @@ setup: |
   ~/pccl/bin/pip install torch numpy safetensors s3fs
   ~/pccl/bin/pip install --no-index --no-deps --find-links ~/wheels pccl
 run: |
-  PATH=~/pccl/bin:$PATH pccl-run --unfinished-status 75 --notice "$NOTICE" python3 $TRAINER
+  PATH=~/pccl/bin:$PATH pccl-run --notice "$NOTICE" python3 $TRAINER

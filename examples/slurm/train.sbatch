@@ -27,6 +27,6 @@ mv "$folder/token.new" "$folder/token"
 # outer step. That signal reaches the tasks, and not the master, which they need for it. The job then ends with status 75, so that
 # a job with --dependency=afterok does not start.
 status=0
-srun --no-kill --kill-on-bad-exit=0 --wait=0 pccl-run --unfinished-status 75 --token-file "$folder/token" python3 "$@" || status=$?
+srun --no-kill --kill-on-bad-exit=0 --wait=0 pccl-run --token-file "$folder/token" python3 "$@" || status=$?
 kill "$master"
 exit "$status"

@@ -19,7 +19,6 @@ peer = pccl.torch.Participant(  # 1
     scheduler=scheduler,
     loader=loader,
     epochs=epochs,
-    scale_lr=True,
     checkpoint_dir=directory,  # 2
 )
 
@@ -35,7 +34,4 @@ with peer:  # 3
             peer.step(loss)  # 6
         print(f"epoch {epoch}: held-out loss {evaluate(model):.6f}, peers {peer.status.world_size}", flush=True)
 
-if peer.status.left:  # 7
-    print(f"left at step {peer.steps}")
-else:
-    print(f"finished: held-out loss {evaluate(model):.6f}")
+print(f"finished: held-out loss {evaluate(model):.6f}")  # 7

@@ -24,8 +24,6 @@ def main():
                 continue
             for container in manifest["spec"]["template"]["spec"]["containers"]:
                 program, *options = container["command"]
-                if manifest["kind"] == "Job" and "--unfinished-status" not in options:
-                    sys.exit(f"{file.name}: a pod that leaves would succeed, and the Job would start no other")
                 known = subprocess.run([build / "bin" / program, "--help"], capture_output=True, text=True, check=True).stdout
                 if unknown := [option for option in options if option.startswith("--") and option not in known]:
                     sys.exit(f"{file.name}: {program} has no option {', '.join(unknown)}")

@@ -78,9 +78,8 @@ def leave_on_notice(saved):
         assert joined >= saved if has_replaced_b else joined > older, a.tail()
         b.kill()
         a.process.send_signal(signal.SIGTERM)
-        step = step_of(a, "left")
-        assert a.process.wait(60) == 0, a.tail()
-        assert saved_step("a") == step
+        assert a.process.wait(60) == 75 and "finished:" not in a.log_text(), a.tail()
+        assert (step := saved_step("a")) > joined
         return step
 
 

@@ -5,6 +5,7 @@ whose defaults differ between the frameworks' releases, and have samples that ev
 """
 
 import contextlib
+import os
 import pathlib
 import sys
 from collections.abc import Callable, Sequence
@@ -49,7 +50,9 @@ def with_transformers(
     )  # fmt: skip
     callbacks = [pccl.torch.TransformersCallback(pccl.torch.AutoDiLoCo, **settings), Watcher()]
     trainer = transformers.Trainer(net, arguments, train_dataset=rows, optimizers=net.optimize(), callbacks=callbacks)
-    return trainer.train().global_step
+    with contextlib.suppress(SystemExit):  # a pause ends the program
+        trainer.train()
+    return trainer.state.global_step
 
 
 def with_lightning(
@@ -70,7 +73,8 @@ def with_lightning(
         default_root_dir=folder, logger=False, enable_checkpointing=False, enable_progress_bar=False, enable_model_summary=False,
         accumulate_grad_batches=accumulation,
     )  # fmt: skip
-    trainer.fit(module, data.DataLoader(rows, BATCH, shuffle=True))
+    with contextlib.suppress(SystemExit):
+        trainer.fit(module, data.DataLoader(rows, BATCH, shuffle=True))
     return trainer.global_step
 
 
@@ -86,6 +90,7 @@ def train(
     """Each stage continues the model of the one before. `endings` has one word for each, and applies to the first start."""
     sys.argv, net, last_steps = list(command), Net(), []
     rows = Computed() if computes else [Computed()[row] for row in range(len(Computed()))]
+    os.environ["PCCL_OLD_RUN"] = "load" if resumes and endings[-1] == "finished" else ""  # another job has written the sample
     for stage, ending in enumerate(endings, 1):
 
         def before_step(step: int, ending: str = "finished" if resumes else ending) -> None:

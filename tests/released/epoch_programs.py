@@ -3,6 +3,7 @@
 Each function is one process of a lone machine, whose result does not depend on the clock.
 """
 
+import contextlib
 import itertools
 
 import lightning
@@ -55,7 +56,7 @@ def with_loop(master, folder, resumes, layout="plain", ending="interrupted", mor
         epochs=EPOCHS + more_epochs, checkpoint_dir=folder, master=master.join_string,
     )  # fmt: skip
     peer.register(counter=counter)
-    with peer:
+    with contextlib.suppress(SystemExit), peer:
         first = {"first step": peer.steps, "first model": values_of(net.state_dict()), "registered": counter[0].item()}
         for epoch, batch in itertools.chain.from_iterable(((one, batch) for batch in peer.batches()) for one in peer.epochs()):
             if not resumes and peer.steps >= SAVED_STEP and ending == "interrupted":

@@ -6,6 +6,7 @@ first peer of `experts.py --peers 2 --experts 2 --steps 100`.
 
 import argparse
 import concurrent.futures
+import contextlib
 import os
 import shutil
 import sys
@@ -27,9 +28,11 @@ import experts  # noqa: E402
 def leaves_within_a_round(build, sample):
     """Only the deadline makes a peer leave before the end of its round."""
     with scratch() as folder, build.master() as master, mock.patch.dict(os.environ, PCCL_LEAVE_FILE=str(folder / "leave")):
-        with pccl.torch.DiLoCo(torch.nn.Linear(1, 1), communicator=pccl.Communicator(master.address), sync_every=10**9) as peer:
+        peer = pccl.torch.DiLoCo(torch.nn.Linear(1, 1), communicator=pccl.Communicator(master.address), sync_every=10**9)
+        with contextlib.suppress(pccl.torch.Unfinished), peer:
             (folder / "leave").symlink_to(sample)
-            return comes_true(lambda: peer.step().left)
+            has_left = comes_true(lambda: peer.step().left)
+        return has_left
 
 
 def experts_resume(build, sample):

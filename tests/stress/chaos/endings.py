@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import argparse
 import collections
+import contextlib
 import errno
 import multiprocessing
 import os
@@ -50,9 +51,8 @@ def train(folder: pathlib.Path, master: str, machine: int) -> None:
     torch.seed()
     model = torch.nn.Linear(64, 1)
     optimizer = torch.optim.SGD(model.parameters(), 0.01)
-    with Participant(
-        model, optimizer=optimizer, loader=range(80), epochs=2, master=master, checkpoint_dir=folder / "run"
-    ) as peer:
+    peer = Participant(model, optimizer=optimizer, loader=range(80), epochs=2, master=master, checkpoint_dir=folder / "run")
+    with contextlib.suppress(pccl.torch.Unfinished), peer:
         for _ in peer.epochs():
             for _ in peer.batches():
                 time.sleep(0.06)

@@ -69,6 +69,8 @@ def train(kind: str, directory: str, validation_s: float, file_s: float) -> None
         import transformers
 
         class Reporter(transformers.TrainerCallback):
+            pccl_replay = False
+
             def on_step_begin(self, *_, **__):
                 report(trainer.callback_handler.callbacks[-1].status)
 
@@ -142,7 +144,7 @@ def fault_of_run(seed: int, folder: pathlib.Path, counts: collections.Counter) -
                 for process in (one for runner in runners if runner.poll() is None for one in (*runner.children(True), runner)):
                     process.kill()
         counts.update(f"{kind}, status {one}" for one in statuses)
-        if set(statuses) - {0, *[128 + signal.SIGKILL] * (float(times[0]) > GRACE_S)}:
+        if set(statuses) != {75}:
             return f"start {start} has ended with {statuses}"
         if (saved := saved_position(folder)) < (average := max(reported(logs, "average"), default=0)):
             return f"start {start} has averaged at {average}, and saved {saved}"

@@ -61,7 +61,7 @@ def test_unchanged_trainer_survives_and_exports_one_model(kind, is_timed, launch
     until(lambda: all(any(tmp_path.glob(f"{at}/**/whole.json")) for at in "ab"), 120, "both have saved")
     first.process.kill()
     second.process.terminate()
-    assert second.ends().endswith("the run is unfinished. The same command continues it\n")
+    assert second.ends(75).endswith("the run is unfinished. The same command continues it\n")
     assert "\nexport" not in second.text() and "2 machines have trained" in second.text()
     assert "train together" in second.text() and "the final model is in" not in second.text()
     again = launch(*command), launch(*printed, at="b")
@@ -75,7 +75,10 @@ def test_unchanged_trainer_survives_and_exports_one_model(kind, is_timed, launch
     if is_timed:  # The shares follow the machines' speeds, which are equal only on an idle host.
         assert all(20 < share < 80 for share in shares)
     finished = {path.parent.name for path in tmp_path.glob("b/out/*/_pccl")}
-    late = launch(*printed, at="b", STAMP=min(finished, default=""))  # in the run's directory, and without a master
+    in_same_directory = {"at": "b", "STAMP": min(finished, default="")}  # and without a master
+    asking = launch(*printed, **in_same_directory).ends(1)
+    assert "Set PCCL_OLD_RUN=load" in asking and "starts again" not in asking and "\nexport" not in asking
+    late = launch(*printed, **in_same_directory, PCCL_OLD_RUN="load")
     assert "batch\n" not in late.ends()
     assert all(pathlib.Path(one.find("the final model is in (.*), and")).exists() for one in (*again, late))
     assert len({one.find("\nexport .*") for one in (*again, late)}) == 1
@@ -128,6 +131,10 @@ def test_settings_are_checked_before_the_start(launch):
     source = "import json, pccl.torch._frameworks._launched as it; print(json.dumps(it._settings()))"
     given = json.loads(launch("--share", *(f"--set={one}" for one in typed), sys.executable, "-c", source).find("{.*}"))
     assert [given[one.split("=")[0]] for one in typed] == [True, False, 0.5, 1000, 600, "compare", "No"]
+    trimmed = launch("--share", "--set", "name=poems\r", "--set", "min_peers=2 ", sys.executable, "-c", source).find("{.*}")
+    assert json.loads(trimmed).items() >= {"name": "poems", "min_peers": 2}.items()
+    assert "not plain text" in launch("--share", "--set", os.fsdecode(b"name=caf\xe9"), "true").ends(64)
+    assert "--master is damaged" in launch("--master", "pccl://127.0.0.1:1/K1.cut", "true").ends(64)
     assert "lacks a value" in launch("--share", "--set", "name", "true").ends(64)
     names = re.search("These exist: ([a-z_ ]+)", launch("--share", "--set", "min_pers=2", "true").ends(64))[1].split()
     for name in set(names) - {"autosave", "share_epochs"}:
@@ -227,12 +234,12 @@ def test_signal_to_all_processes_keeps_the_steps(start, length, launch, join):
     first = launch(sys.executable, "-c", source, "0", PCCL_MASTER=join)
     first.find("at 30\n")
     terminate_all(first)
-    assert "Traceback" not in first.ends()
+    assert "Traceback" not in first.ends(75)
     again = launch(sys.executable, "-c", source, "9000", PCCL_MASTER=join)
     assert int(again.find(r"(?m)^at (\d+)\n")) >= 20
     assert ("differs from that of its checkpoint" in again.text()) == (length == "epochs=1")
     terminate_all(again)
-    again.ends()
+    again.ends(75)
 
 
 WITH_OTHER_CHILD = """
@@ -278,11 +285,11 @@ def test_workers_of_a_launcher_save_on_a_signal_to_all_processes(launch, join):
     first = launch(sys.executable, "-c", WITH_LAUNCHER, PCCL_MASTER=join, GLOO_SOCKET_IFNAME="lo")
     first.find("at 30\n")
     terminate_all(first)
-    assert "Traceback" not in first.ends()
+    assert "Traceback" not in first.ends(75)
     again = launch(sys.executable, "-c", WITH_LAUNCHER, PCCL_MASTER=join, GLOO_SOCKET_IFNAME="lo")
     assert int(again.find(r"(?m)^at (\d+)\n")) >= 20
     terminate_all(again)
-    again.ends()
+    again.ends(75)
 
 
 WITH_LAST_CHECKPOINT = """
@@ -376,7 +383,7 @@ for number, line in enumerate(pathlib.Path("starts").read_text().splitlines()): 
     pccl.torch._directory._save_schedule.PACE = pccl.torch._directory._save_schedule.Pace(longest_s=0)
     with pccl.MasterNode("127.0.0.1:0") as node:
         node.run()
-        os.environ.update(PCCL_MASTER=node.join_string, PCCL_LEAVE_FILE="")
+        os.environ.update(PCCL_MASTER=node.join_string, PCCL_LEAVE_FILE="", PCCL_OLD_RUN="load" * (number in (1, 8, 10)))
         (net := Net(4, 4)).batches = 0
         globals()[f"with_{sys.argv[1]}"](net, *settings)
     print(f"\\nstart {number}: {net.batches} batches, {net.weight.sum().item()}", flush=True)
@@ -433,7 +440,7 @@ def test_notice_in_the_last_validation_loses_no_step(launch, join):
     command = "--share", "--master", join, "--grace", "1s", sys.executable, "-c", WITH_LAST_VALIDATION
     weights = (first := launch(*command, VALIDATION="100")).find("validates (.*)\n")
     first.process.terminate()
-    first.ends(128 + signal.SIGKILL)
+    first.ends(75)
     assert f"export {weights}\n" in (text := launch(*command, VALIDATION="0").ends()) and text.count("batch\n") <= 1
 
 
@@ -449,11 +456,11 @@ LAUNCHERS = {
 @pytest.mark.parametrize("launcher", ["torchrun", pytest.param("accelerate", marks=pytest.mark.slow), "trap"])
 def test_launcher_outlasts_a_signal_to_all_processes(launcher, launch, join, tmp_path):
     (tmp_path / "a").mkdir()
-    (tmp_path / "a/train.py").write_text(WITH_WORKERS.replace("int(sys.argv[1])", "0") + "print('left at', peer.steps)")
+    (tmp_path / "a/train.py").write_text(WITH_WORKERS.replace("int(sys.argv[1])", "0") + "print('export')")
     first = launch(*LAUNCHERS[launcher], PCCL_MASTER=join)
     first.find("at 30\n")
     terminate_all(first)
-    assert "Traceback" not in first.ends() and steps_in(tmp_path / "a/saved")[-1] == int(first.find(r"left at (\d+)"))
+    assert "export" not in first.ends(75).split("\n") and steps_in(tmp_path / "a/saved")[-1] > 30
 
 
 @pytest.mark.parametrize("launcher", ["script", "torchrun"])
@@ -463,30 +470,33 @@ def test_unfinished_status_stops_a_script_and_starts_nothing_again(launcher, lau
     source = WITH_WORKERS.replace("int(sys.argv[1])", "0").replace("9000", "100").replace("import sys", "import os")
     (tmp_path / "a/train.py").write_text(source + crawls_until_asked)
     command = ["sh", "-ec", f"{shlex.join(LAUNCHERS.get(launcher, [sys.executable, 'train.py']))}; echo published"]
-    first = launch("--unfinished-status", "75", *command, PCCL_MASTER=join, CRAWLS="1")
+    first = launch(*command, PCCL_MASTER=join, CRAWLS="1")
     first.find("at 30\n")
     first.process.terminate()
     assert "published" not in (text := first.ends(75)) and "starts again" not in text
     assert text.endswith("the run is unfinished. The same command continues it\n")
-    assert (text := launch("--unfinished-status", "75", *command, PCCL_MASTER=join).ends()).endswith("published\n")
+    assert (text := launch(*command, PCCL_MASTER=join).ends()).endswith("published\n")
     assert "at 99\n" in text and "at 10\n" not in text
 
 
-def test_unfinished_status_is_not_that_of_a_failure(launch, join):
-    options = "--unfinished-status", "75", "--failures", "1", sys.executable, "-c"
-    for end, status in (("1 / 0", 1), ("sys.exit()", 75)):
+def test_unfinished_status_is_not_that_of_a_failure_or_of_an_own_stop(launch, join):
+    options = "--failures", "1", sys.executable, "-c"
+    for end, status in (("1 / 0", 1), ("sys.exit()", 0), ("break", 0)):
         text = launch(*options, f"{WITH_WORKERS}        if peer.steps % 5 == 0: {end}", "0", PCCL_MASTER=join).ends(status)
-        assert ("the run is unfinished" in text) == (status == 75)
-    assert "starts again" not in launch("--unfinished-status", "75", "sh", "-c", "exit 75", PCCL_MASTER=join).ends(75)
-    killed = launch("--unfinished-status", "75", "--grace", "1s", "sh", "-c", "echo began; exec sleep 100", PCCL_MASTER=join)
+        assert "the run is unfinished" not in text
+    assert "starts again" not in launch("sh", "-c", "exit 75", PCCL_MASTER=join).ends(75)
+    killed = launch("--grace", "1s", "sh", "-c", "echo began; exec sleep 100", PCCL_MASTER=join)
     killed.find("began")
     killed.process.terminate()
     killed.ends(75)
     script = 'echo over > "$PCCL_LEAVE_FILE.outcome"; echo began; exec sleep 100'
-    (between_stages := launch("--unfinished-status", "75", "--grace", "1s", "sh", "-c", script, PCCL_MASTER=join)).find("began")
+    (between_stages := launch("--grace", "1s", "sh", "-c", script, PCCL_MASTER=join)).find("began")
     between_stages.process.terminate()
     between_stages.ends(75)
-    launch("--unfinished-status", "0", "true").ends(64)
+    launch("--unfinished-status", "0", "sh", "-c", "exit 75", PCCL_MASTER=join).ends(0)
+    launch("--unfinished-status", "42", "sh", "-c", "exit 75", PCCL_MASTER=join).ends(42)
+    missed = 'echo missed > "$PCCL_LEAVE_FILE.outcome"; exit 75'
+    assert "starts again" not in launch("sh", "-c", missed, PCCL_MASTER=join).ends(69)
 
 
 def test_plain_launcher_leaves_the_path_of_python(launch, tmp_path):

@@ -1,5 +1,6 @@
 """One small training program, written for Transformers, for Lightning and as a loop with Accelerate; and peers that run it."""
 
+import contextlib
 import dataclasses
 import os
 import traceback
@@ -65,6 +66,15 @@ class Program:
         self.arguments = [getattr(pccl.torch, self.method)], rounds | self.settings
         self.prepare()
 
+    @contextlib.contextmanager
+    def noting_exit(self):
+        """`exit` is the status with which the training has ended the program, or None."""
+        self.exit = None
+        try:
+            yield
+        except pccl.torch.Unfinished as error:
+            self.exit = error.code
+
     def optimize(self):
         optimizer = torch.optim.Adam(self.net.parameters(), lr=RATE)
         update = optimizer._init_group  # inside the step, where the warm-up applies
@@ -111,7 +121,9 @@ class WithTransformers(Program):
         )
 
     def train(self, resume=None):
-        return self.trainer.train(resume_from_checkpoint=resume and f"{self.folder}/checkpoint-{resume}").global_step
+        with self.noting_exit():
+            return self.trainer.train(resume_from_checkpoint=resume and f"{self.folder}/checkpoint-{resume}").global_step
+        return self.trainer.state.global_step
 
 
 class WithLightning(Program):
@@ -148,7 +160,8 @@ class WithLightning(Program):
             enable_model_summary=False, enable_checkpointing=bool(self.save_every),
             callbacks=[self.callback, *[saving] * bool(self.save_every)], **options,
         )  # fmt: skip
-        self.trainer.fit(self.module, self.loader(), ckpt_path=resume and f"{self.folder}/step={resume}.ckpt")
+        with self.noting_exit():
+            self.trainer.fit(self.module, self.loader(), ckpt_path=resume and f"{self.folder}/step={resume}.ckpt")
         return self.trainer.global_step
 
 
@@ -168,7 +181,7 @@ class WithAccelerate(Program):
         saved, rank = [self.net, optimizer, scheduler, peer], self.accelerator.process_index
         for part, state in zip(saved, torch.load(f"{self.folder}/{resume}-{rank}") if resume else [], strict=False):
             part.load_state_dict(state)
-        with peer:
+        with self.noting_exit(), peer:
             for batch in peer.batches():
                 self.accelerator.backward(loss := self.model(**batch)["loss"])
                 optimizer.step()

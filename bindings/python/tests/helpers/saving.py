@@ -56,6 +56,7 @@ class Program:
             **({} if method in (pccl.torch.AutoDiLoCo, pccl.torch.Local) else {"sync_every": 4}) | settings,
         )
         self.seen = []
+        self.exit = None
 
     def train(self, stop=None, after_step=lambda program: None):
         """Ctrl-C comes in the step after `stop`."""
@@ -77,6 +78,8 @@ class Program:
                     after_step(self)
         except KeyboardInterrupt:
             assert stop is not None
+        except pccl.torch.Unfinished as error:
+            self.exit = error.code
         return self
 
     def values(self):

@@ -11,12 +11,13 @@ import sys
 import time
 
 import pytest
+from pccl import _runner
 from pccl.torch._directory import _command
 from pccl.torch._frameworks import _autosave_folder, _facts
 from pccl.torch._frameworks._autosave_folder import AutosaveFolder, found_for_command
 from pccl.torch._frameworks._facts import flat
 from pccl.torch._frameworks._neighbours import Neighbours
-from pccl.torch._frameworks._training import DATA, MODEL, OPTIMIZER
+from pccl.torch._frameworks._training import DATA, MODEL, OPTIMIZER, changes
 
 
 def write(folder):
@@ -24,13 +25,20 @@ def write(folder):
     return "state"
 
 
-def start(root, settings="settings", data="data", is_new_process=True, **facts):
+@pytest.fixture(autouse=True)
+def job(monkeypatch):
+    """The starts of a test belong to one job, as if its scheduler had restarted it."""
+    monkeypatch.setenv("PCCL_JOB_ID", "first")
+    monkeypatch.setattr(os, "isatty", lambda _: False)
+
+
+def start(root, settings="settings", data="data", is_new_process=True, named="", **facts):
     if is_new_process:
         _autosave_folder.stages.__init__()
     autosave_folder = AutosaveFolder(
         str(root), settings, data, {"the argument": facts, MODEL: {"layers": settings}, DATA: {"content": data}}, settings
     )
-    autosave_folder.choose()
+    autosave_folder.choose(named=named)
     autosave_folder.has_loaded()
     return autosave_folder
 
@@ -159,9 +167,64 @@ def test_edit_repeats_no_stage_of_an_unfinished_program(tmp_path, monkeypatch):
     finish_stages(tmp_path, "a")
     start(tmp_path, "b", is_new_process=False).add(write, 1, False)
     text = "without it"
+    monkeypatch.setenv("PCCL_OLD_RUN", "load")
     assert finish_stages(tmp_path, "a") == []
     finish(start(tmp_path, "b", is_new_process=False), 2)
+    monkeypatch.delenv("PCCL_OLD_RUN")
     assert finish_stages(tmp_path, "a", "b") == ["a", "b"]
+
+
+@pytest.mark.parametrize("variable", ["PCCL_JOB_ID", "SLURM_JOB_ID", "SKYPILOT_TASK_ID"])
+def test_only_its_own_job_loads_a_finished_autosave(variable, tmp_path, monkeypatch):
+    monkeypatch.delenv("PCCL_JOB_ID")
+    monkeypatch.setenv(variable, "7")
+    finish(start(tmp_path))
+    assert start(tmp_path).is_final
+    with monkeypatch.context() as at_terminal, pytest.raises(FileExistsError, match="another job has finished"):
+        at_terminal.setattr(os, "isatty", lambda _: True)
+        start(tmp_path)
+    monkeypatch.setenv(variable, "8")
+    with pytest.raises(FileExistsError, match="another job has finished"):
+        start(tmp_path)
+
+
+def test_restarted_machine_loads_the_end_that_another_has_saved(tmp_path, monkeypatch):
+    finish(start(tmp_path))
+    lineage = start(tmp_path).newest.lineage
+    monkeypatch.delenv("PCCL_JOB_ID")
+    monkeypatch.setenv("PCCL_LEAVE_FILE", str(tmp_path / "leave"))
+    _runner.note_own_run(lineage)
+    assert start(tmp_path).is_final
+
+
+def test_edited_program_resumes_or_begins_again_as_the_user_says(tmp_path, monkeypatch):
+    monkeypatch.setattr(_facts, "_sources", lambda: {"train.py": text})
+    text = "old"
+    start(tmp_path).add(write, 50, False, lineage=1)
+    text = "new"
+    with pytest.raises(FileExistsError, match="is unfinished, and the file train.py.*PCCL_OLD_RUN=ignore to begin again"):
+        start(tmp_path)
+    monkeypatch.setenv("PCCL_OLD_RUN", "yes")
+    with pytest.raises(ValueError, match="Set it to load or ignore"):
+        start(tmp_path)
+    monkeypatch.setenv("PCCL_OLD_RUN", "load")
+    assert start(tmp_path).newest.position.count == 50
+    monkeypatch.setenv("PCCL_OLD_RUN", "ignore")
+    assert (again := start(tmp_path)).newest is None
+    again.add(write, 3, False, lineage=2)
+    assert start(tmp_path).newest.position.count == 3
+    monkeypatch.delenv("PCCL_OLD_RUN")
+    assert start(tmp_path).newest.position.count == 3
+
+
+def test_named_checkpoint_rewinds_no_restart(tmp_path, monkeypatch):
+    start(tmp_path).add(write, 50, False, lineage=1)
+    assert start(tmp_path, named="checkpoint-20").newest.position.count == 50
+    monkeypatch.setenv("PCCL_JOB_ID", "second")
+    assert (rewound := start(tmp_path, named="checkpoint-20")).newest is None
+    rewound.add(write, 25, False, lineage=1)
+    monkeypatch.setenv("PCCL_JOB_ID", "third")
+    assert [start(tmp_path, named=named).newest.position.count for named in ("checkpoint-20", "")] == [25, 25]
 
 
 def test_new_experiment_does_not_continue_the_finished_one(tmp_path):
@@ -290,3 +353,14 @@ def test_facts_have_no_secret_and_nothing_of_one_process():
     assert "sk-1" not in facts.pop("api_key")
     expected = {"to.file": "DIRECTORY/log", "to.set": ["a", "b"], "to.call": "len", "to.thing": "object"}
     assert {name: json.loads(one) for name, one in facts.items()} == expected
+
+
+@pytest.mark.parametrize(
+    "setting",
+    [{"wandb_key": "madeUp"}, {"aws": {"session_token": "madeUp"}}, {"store": "sftp://me:madeUp@host/a"}, {"a": "hf_" + "madeUp" * 4}],
+)
+def test_secret_is_hashed_and_equals_its_stored_text(setting):
+    ((name, hashed),) = flat(setting).items()
+    (value,) = setting.get("aws", setting).values()
+    assert "madeUp" not in hashed and changes({DATA: {name: json.dumps(value)}}, {DATA: {name: hashed}}) == []
+    assert changes({DATA: {name: '"other"'}}, {DATA: {name: hashed}})

@@ -56,7 +56,7 @@ def test_departure_within_a_round_keeps_its_steps(tmp_path, monkeypatch):
 
     before = alone(tmp_path, None, give_notice, total=40, sync_every=1000)
     monkeypatch.delenv("PCCL_LEAVE_FILE")
-    assert before.peer.status.left and steps_in(tmp_path) == [before.peer.steps]
+    assert before.exit == 75 and steps_in(tmp_path) == [before.peer.steps]
     assert alone(tmp_path, total=40, sync_every=1000).values() == whole.values()
 
 
@@ -101,14 +101,14 @@ def test_final_model_that_is_saved_during_a_join_is_loaded(master, tmp_path, mon
     Program(master, tmp_path / "a").train(6)
     shutil.copytree(tmp_path / "a", tmp_path / "b")
     final = Program(master, tmp_path / "a").train()
-    assert Program(master, tmp_path / "b").train().peer.status.left and steps_in(tmp_path / "b") == [6]
+    assert Program(master, tmp_path / "b").train().exit == 69 and steps_in(tmp_path / "b") == [6]
     late = Program(master, tmp_path / "b")
     join = late.peer.method.join
     (tmp_path / "a/model.safetensors").unlink()  # The last peer has not exported its model.
     monkeypatch.setattr(
         late.peer.method, "join", lambda: (shutil.copytree(tmp_path / "a", tmp_path / "b", dirs_exist_ok=True), join())
     )
-    assert late.train().values() == final.values() and not late.peer.status.left and late.peer.steps == 20
+    assert late.train().values() == final.values() and late.exit is None and late.peer.steps == 20
     assert exported(tmp_path / "b") == (20, final.values())
 
 
@@ -293,7 +293,7 @@ def test_departure_has_the_step_of_its_stored_model(tmp_path):
 
     with MasterNode("127.0.0.1:0") as node:
         node.run()
-        assert Program(f"127.0.0.1:{node.port}", tmp_path, 10_000, methods.AutoDiLoCo).train(None, drain).peer.status.left
+        assert Program(f"127.0.0.1:{node.port}", tmp_path, 10_000, methods.AutoDiLoCo).train(None, drain).exit == 75
         again = Program(f"127.0.0.1:{node.port}", tmp_path, 10_000, methods.AutoDiLoCo).peer
         with again:
             assert exported(tmp_path)[0] == min(again._role.run.record.outer_step, again.steps)

@@ -79,7 +79,7 @@ def test_missed_end_is_revoked_even_if_its_export_has_failed(master, tmp_path, m
     sleeper = sleep_through_end(
         master, own, monkeypatch, lambda: Program(master, other).train(None, deviate), lambda: refusing.add(own)
     )
-    assert sleeper.peer.status.left and not unsaved
+    assert sleeper.exit == 69 and not unsaved
     refusing.clear()
     assert Program(master, own).train().peer.status.left
 

@@ -44,7 +44,7 @@ COMMAND = groups.PROGRAM, "command", "b"
 DRAWN = {"drawn": ["the argument seed"]}
 TABLE = {
     "nothing": (changed(), ALL),
-    "an edit": (changed(groups.SOURCE, "train.py", "b"), (*RESUMES, STAGE)),
+    "an edit": (changed(groups.SOURCE, "train.py", "b"), (STAGE,)),
     "a later import": (changed(groups.SOURCE, "later.py", "a"), ALL),
     "the command": (changed(*COMMAND, command="b", recipe="b"), (UNFINISHED,)),
     "the arguments of a shell script": (changed(groups.PROGRAM, groups.LAUNCHED, "b", recipe="b"), (UNFINISHED,)),

@@ -88,7 +88,7 @@ def test_peer_leaves_early_enough_for_its_save(notice, tmp_path):
         by, end = map(int, re.findall(r"\d+", notice.file.read_text()))
         return (end - by) / 1000
 
-    assert alone(tmp_path, None, step, total=100_000).peer.status.left
+    assert alone(tmp_path, None, step, total=100_000).exit == 75
 
 
 class Wide(torch.nn.Sequential):

@@ -1,5 +1,6 @@
 """What surrounds an autosave in the real frameworks: a departure, the next start, and another experiment."""
 
+import contextlib
 import glob
 import os
 import threading
@@ -48,7 +49,8 @@ def with_transformers(net, folder, master, score, epochs=9, rate=0.01, rows=ROWS
     callbacks = [transformers.EarlyStoppingCallback(3), pccl.torch.TransformersCallback(**settings_for(master))]
     optimizers = torch.optim.SGD(net.parameters(), rate), None
     trainer = Scored(net, arguments, train_dataset=rows, eval_dataset=ROWS[:4], callbacks=callbacks, optimizers=optimizers)
-    trainer.train(resume_from_checkpoint=continues)
+    with contextlib.suppress(pccl.torch.Unfinished):
+        trainer.train(resume_from_checkpoint=continues)
     return trainer.state.global_step, trainer.state.best_model_checkpoint
 
 
@@ -71,8 +73,9 @@ def with_lightning(net, folder, master, score, epochs=9, rate=0.01, rows=ROWS, c
         max_epochs=epochs, default_root_dir=folder, callbacks=callbacks, accelerator="cpu", logger=False, num_sanity_val_steps=0,
         enable_progress_bar=False, enable_model_summary=False,
     )  # fmt: skip
-    own = glob.glob(f"{folder}/*.ckpt")[0] if continues else None
-    trainer.fit(module, data.DataLoader(rows, 4), data.DataLoader(ROWS[:4], 4), ckpt_path=own)
+    own = glob.glob(f"{folder}/*.ckpt")[0] if continues is True else continues or None
+    with contextlib.suppress(pccl.torch.Unfinished):
+        trainer.fit(module, data.DataLoader(rows, 4), data.DataLoader(ROWS[:4], 4), ckpt_path=own)
     return trainer.global_step, saver.best_model_path
 
 
@@ -161,3 +164,31 @@ def test_autosave_of_another_experiment_replaces_no_model(start, train, tmp_path
         step, _ = train(net := Net(before_step), str(tmp_path / "other"), master, lambda step: -step, epochs=3, rate=0.001)
         newcomer.join()
     assert step == net.steps == 3 * EPOCH and "or their experiments" in errors[0]
+
+
+def test_finished_autosave_of_another_job_needs_an_answer(start, monkeypatch):
+    start(epochs=1)
+    with pytest.raises(FileExistsError, match="another job has finished this training.*PCCL_OLD_RUN=load"):
+        start(epochs=1)
+    for answer, steps in (("load", 0), ("ignore", EPOCH), ("load", 0)):
+        monkeypatch.setenv("PCCL_OLD_RUN", answer)
+        assert start(epochs=1)[2].steps == steps
+
+
+def test_named_checkpoint_is_obeyed_once(start):
+    _, best, _ = start(float, pause_at=2 * EPOCH + 1, epochs=3)
+    left_at, _, again = start(float, pause_at=EPOCH + 1, epochs=3, continues=best)
+    assert left_at - again.steps == EPOCH
+    assert start(float, epochs=3, continues=best)[2].steps == 3 * EPOCH - left_at
+
+
+def test_late_machine_trains_no_second_model(train, tmp_path, monkeypatch):
+    def steps(folder, **choices):
+        train(net := Net(), str(tmp_path / folder), master, lambda step: -step, epochs=1, **choices)
+        return net.steps
+
+    with pccl.MasterNode("127.0.0.1:0") as master:
+        master.run()
+        assert [steps("first"), steps("late"), steps("other experiment", rate=0.02)] == [EPOCH, 0, EPOCH]
+        monkeypatch.setenv("PCCL_OLD_RUN", "ignore")
+        assert steps("once more", rate=0.02) == EPOCH

@@ -37,7 +37,7 @@ def test_only_an_evaluation_of_transformers_finishes_early(master: str, tmp_path
     program.trainer.add_callback(stopper)
     program.trainer.eval_dataset = rows()[:4]
     vars(program.trainer.args).update(eval_strategy="steps", eval_steps=2, prediction_loss_only=True)
-    assert program.train() == 2 and state_of_run(program) is state and not program.participant.status.left
+    assert program.train() == 2 and state_of_run(program) is state and program.exit is None
 
 
 def test_preempted_peer_of_transformers_leaves(master: str, tmp_path: Path) -> None:
@@ -49,7 +49,7 @@ def test_preempted_peer_of_transformers_leaves(master: str, tmp_path: Path) -> N
             until(lambda: manager.is_checkpoint_requested)
 
     program = WithTransformers(tmp_path, {"master": master}, after=preempt, options={"enable_jit_checkpoint": True})
-    assert program.train() == 3 and state_of_run(program) is RunState.RUNNING and program.participant.status.left
+    assert program.train() == 3 and state_of_run(program) is RunState.RUNNING and program.exit == 75
 
 
 def stop(trainer: Any, *_: Any) -> None:
@@ -126,7 +126,7 @@ def test_operator_saves_pauses_and_finishes(tmp_path: Path, kind: Any) -> None:
         saved: list[Path] = []
         first = kind(tmp_path, run.at, after=save_and_pause, **LONG)
         paused = first.train()
-        assert first.participant.status.left and state_of_run(first) is RunState.PAUSED
+        assert first.exit == 75 and state_of_run(first) is RunState.PAUSED
         until(lambda: not run.status()["members"])
 
         second = kind(tmp_path, run.at, after=lambda step, _: step == paused + 1 and run.command("finish"), **LONG)
@@ -262,11 +262,12 @@ def train_or_sleep(number: int, kind: Any, folder: Path, master: str, pid: Any) 
         saver = ModelCheckpoint(folder, save_last=True, enable_version_counter=False)
         type(program.module).configure_callbacks = lambda _: saver
     program.train()
-    program.trainer.save_checkpoint(folder / "model.ckpt") if kind is WithLightning else program.trainer.save_model()
+    if program.exit is None:
+        program.trainer.save_checkpoint(folder / "model.ckpt") if kind is WithLightning else program.trainer.save_model()
     files = files_in(folder)
     if number == 0:
         os.kill(pid.value, signal.SIGCONT)
-    return program.participant.status.left, files
+    return program.exit, files
 
 
 @pytest.mark.slow
@@ -275,7 +276,7 @@ def test_sleeper_replaces_no_file_of_the_finished_run(tmp_path: Path, kind: Any)
     with pccl.MasterNode("127.0.0.1:0", daemon=True, heartbeat_timeout=4) as node:
         node.run()
         finisher, sleeper = in_processes(2, train_or_sleep, kind, tmp_path, f"127.0.0.1:{node.port}", processes().Value("i"))
-    assert not finisher[0] and finisher[1] and sleeper == (True, finisher[1])
+    assert not finisher[0] and finisher[1] and sleeper == (69, finisher[1])
 
 
 @pytest.mark.parametrize(("name", "advice"), [("TransformersCallback", "output_dir"), ("LightningCallback", "ModelCheckpoint")])
