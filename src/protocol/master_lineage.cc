@@ -126,6 +126,7 @@ void Master::note_heirs(GroupId id, const std::vector<PeerId> &members) {
     std::set<PeerId> returned;
     StateClaim state;
     std::uint64_t length = 0;
+    std::uint64_t experiment = 0;
     bool founds = true;
     const bool is_ending = ending_order().ends_training();
     for (const PeerId member : members) {
@@ -137,6 +138,7 @@ void Master::note_heirs(GroupId id, const std::vector<PeerId> &members) {
         if (claim.lineage.id != lineage) memory_.note_rollback(id, claim.record);
         state.name = claim.name;
         length = std::max(length, claim.length);
+        experiment = std::max(experiment, claim.experiment);
         if (claim.lineage.id != lineage && claim.standing == Standing::trained) memory_.displace(id, claim.lineage.id, lineage);
         if (peer.order.ends_training() && !is_ending) peer.order = {};  // it was for an earlier run
         founds = founds && claim.standing != Standing::member;
@@ -147,6 +149,7 @@ void Master::note_heirs(GroupId id, const std::vector<PeerId> &members) {
     if (lineage == 0) return;
     state.lineage = agreed;
     state.length = length;
+    state.experiment = experiment;
     const KnownRun *const last = memory_.latest(id);
     const bool is_open =
         last && last->record.state != RunState::finished && last->rollback != Rollback::allowed && last->displaced_by == 0;
