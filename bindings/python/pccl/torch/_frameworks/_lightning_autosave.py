@@ -6,15 +6,14 @@ import argparse
 import contextlib
 import copy
 import os
-import pickle
 import warnings
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
-from ..._serving import _tell
 from .._loop import _random
 from .._loop._data_check import describe_data, hash_of
 from .._loop._data_order import length_of
+from . import _lightning_pickles as pickles
 from . import _lightning_private as private
 from ._autosave_folder import AutosaveFolder
 from ._facts import first_seed, flat, of_model, of_optimizers, shapes_of
@@ -142,19 +141,6 @@ def open_autosave_folder(trainer: Any, name: str | None) -> AutosaveFolder:
     return autosave_folder
 
 
-def _load(load: Callable[..., None], path: str, forbids_code: bool) -> None:
-    """Loads a checkpoint with `weights_only`, and falls back to full unpickling unless `forbids_code` is set.
-
-    The fallback is needed because Lightning pickles hyperparameters and callback states, which can be of any class."""
-    try:
-        load(path, weights_only=True)
-    except pickle.UnpicklingError:
-        if forbids_code:
-            raise
-        _tell(f"{path} has pickled objects, so loading it can run code from that file. See SECURITY.md")
-        load(path, weights_only=False)
-
-
 def restore(
     trainer: Any,
     autosave_folder: AutosaveFolder,
@@ -173,7 +159,7 @@ def restore(
     if not autosave_folder.checkpoint:
         return load(*arguments, **named)
     warnings.filterwarnings("ignore", "The dirpath has changed")
-    _load(load, autosave_folder.checkpoint, forbids_code=any(arguments[1:2]) or bool(named.get("weights_only")))
+    pickles.load(load, autosave_folder.checkpoint, arguments[1] if arguments[1:] else named.get("weights_only"))
     states = trainer._checkpoint_connector._loaded_checkpoint.get("callbacks", {})
     # A restart gets a new version folder from the logger, in which a ModelCheckpoint would forget its best model. So each one
     # that monitors a metric returns to its earlier folder, if that still exists.
