@@ -20,6 +20,7 @@ from .. import _pccl
 from .._enums import DataType
 from .._tensors import is_accessible, view
 from ._arguments import Parameters, check_dense, named_tensors
+from ._base._launcher import refusal
 from ._base._boxes import boxes_of_range
 
 from ._base._torch_private import buffers_of, children_of, has_overlap, is_fsdp, is_persistent, parameters_of, shards_of
@@ -336,9 +337,8 @@ class Mirror:
 def _cannot_follow(kind: str, name: str, why: str) -> RuntimeError:
     what = f"buffer '{name}'" if kind == "buffer" else f"parameter '{name}'"
     leave_out = {"buffer": ", or leave it out with share_buffers (\"persistent\", or a function of the name)", "frozen": ", or set share_frozen=False"}
-    return RuntimeError(
-        f"this trainer cannot follow {what}: {why}. Make a new trainer (state_dict keeps the outer state){leave_out.get(kind, '')}"
-    )
+    advice = f"Make such a change, as by pruning, before or after the training. Make a new trainer for the changed model (state_dict keeps the outer state){leave_out.get(kind, '')}"
+    return refusal(RuntimeError(f"this trainer cannot follow {what}: {why}. {advice}"))
 
 
 @dataclass

@@ -169,7 +169,7 @@ class Process:
         self.launcher = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         sys.path.insert(0, os.environ.setdefault("PCCL_SHARE", self.launcher.stdout.readline().strip()))
         for name, change in importlib.import_module("_pccl_share")._AFTER_IMPORT.items():
-            change(sys.modules[name])
+            change(importlib.import_module(name))
         nccl_rules.watch_groups()
         return []
 

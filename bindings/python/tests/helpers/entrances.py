@@ -135,6 +135,8 @@ class WithLightning(Entrance):
         program = self
 
         class Module(lightning.LightningModule):
+            pccl_replay = False
+
             def on_train_batch_start(self, *_):
                 program.begin_step(self.global_step)
 

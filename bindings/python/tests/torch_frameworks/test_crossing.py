@@ -170,7 +170,7 @@ class Fleet:
         if self.choice.event == "terminated":
             for life in self.lives:
                 life.terminate_all()
-            self.await_end("^(SystemExit: 0|SIGTERMException)")
+            self.await_end("^(Unfinished: (0|75)|SIGTERMException)")
         self.kill_all()
 
     def run(self):

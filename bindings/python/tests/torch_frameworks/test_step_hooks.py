@@ -1,5 +1,6 @@
 """The hooks for the beginning and the end of a step see each step of the run once and in order, as on one machine."""
 
+import collections
 import random
 import time
 
@@ -11,6 +12,7 @@ import torch
 import transformers
 from pccl.torch._frameworks import _replay
 from pccl.torch._frameworks._replay import Call, Replayer, StepHooks
+from world import until
 
 ROWS = [{"input_ids": row} for row in torch.randint(8, (240, 5), generator=torch.Generator().manual_seed(0))]
 BATCH = 2
@@ -55,10 +57,13 @@ class Net(torch.nn.Module):
         self.table = torch.nn.Embedding(8, 1)
         self.pause_s = pause_s
         self.batches = 0
+        self.step = lambda: 0
+        self.events = collections.Counter()
 
     def forward(self, input_ids):
         time.sleep(self.pause_s)
         self.batches += 1
+        self.events.update(switches=self.step() == 51, intervals=(self.step() + 1) % 20 == 10, odd=self.step() % 2)
         return {"loss": self.table(input_ids).square().mean()}
 
 
@@ -79,6 +84,7 @@ def with_transformers(net, folder, accumulation, settings, ends_epochs=False):
     )  # fmt: skip
     callbacks = [Hooks(), pccl.torch.TransformersCallback(pccl.torch.AutoDiLoCo, **settings)]
     trainer = transformers.Trainer(net, arguments, train_dataset=ROWS, callbacks=callbacks)
+    net.step = lambda: trainer.state.global_step
     trainer.train()
     assert trainer.state.num_input_tokens_seen == pytest.approx(2 * 5 * len(ROWS), rel=0.02)
     return [seen]
@@ -109,6 +115,7 @@ def with_lightning(net, folder, accumulation, settings, ends_epochs=False):
     )
     module = Module()
     module.net = net
+    net.step = lambda: module.global_step
     lightning.Trainer(
         accelerator="cpu", max_epochs=2, accumulate_grad_batches=accumulation, logger=False, enable_checkpointing=False,
         enable_progress_bar=False, callbacks=[hooks, pccl.torch.LightningCallback(pccl.torch.AutoDiLoCo, **settings)],
@@ -119,15 +126,18 @@ def with_lightning(net, folder, accumulation, settings, ends_epochs=False):
 def member(number, program, master, folder, accumulation):
     settings = {"master": master, "min_peers": 2, "share_epochs": True, "scale_lr": True}
     net = Net(0.005 + 0.01 * number)
-    return program(net, folder / str(number), accumulation, settings), net.batches
+    return program(net, folder / str(number), accumulation, settings), net.batches, net.events
 
 
 @pytest.mark.parametrize("accumulation", [1, 4])
 @pytest.mark.parametrize("program", [with_transformers, with_lightning])
 def test_hooks_of_each_machine_see_every_step_once(master, tmp_path, program, accumulation):
     steps = STEPS // accumulation
-    for lists, batches in frameworks.in_processes(2, member, program, master, tmp_path, accumulation):
+    for lists, batches, events in frameworks.in_processes(2, member, program, master, tmp_path, accumulation):
         assert 0 < batches < STEPS
+        if accumulation == 1:
+            # An event after a machine's last batch, or a second one within a long jump, has no step in which to happen.
+            assert (events["switches"], events["odd"]) == (1, batches // 2) and STEPS // 20 - 3 <= events["intervals"] <= STEPS // 20
         for seen in lists:
             assert [call.is_end for call in seen] == [False, True] * (len(seen) // 2)
             if program is with_transformers or accumulation == 1:
@@ -144,3 +154,50 @@ def test_program_that_ends_a_shared_epoch_stops(master, tmp_path, program):
     with pytest.raises(ValueError, match="cannot end a shared epoch early"):
         program(net, tmp_path, 1, {"master": master, "share_epochs": True}, ends_epochs=True)
     assert net.batches == 1
+
+
+def with_average(number, master, folder, width):
+    class Module(lightning.LightningModule):
+        def __init__(self):
+            super().__init__()
+            self.weight = torch.nn.Parameter(torch.zeros(()))
+            self.base = torch.nn.Parameter(torch.zeros(width), requires_grad=False)
+
+        def training_step(self, batch):
+            if self.global_step >= 60:
+                (folder / "late").touch()
+            time.sleep(0.03)
+            return -self.weight
+
+        def configure_optimizers(self):
+            return torch.optim.SGD([self.weight], 0.01)
+
+    until(lambda: number == 0 or (folder / "late").exists(), 50)
+    own = pccl.torch.LightningCallback(master=master, share_epochs=True)
+    quiet = dict.fromkeys(("logger", "enable_checkpointing", "enable_progress_bar"), False)
+    callbacks = [lightning.pytorch.callbacks.WeightAveraging(), own]
+    trainer = lightning.Trainer(accelerator="cpu", max_epochs=1, callbacks=callbacks, **quiet)
+    trainer.fit(module := Module(), torch.utils.data.DataLoader(range(200)))
+    return module.weight.item()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("width", [1, 8_100_000])
+def test_late_machine_exports_the_average_of_the_whole_run(master, tmp_path, width):
+    first, late = frameworks.in_processes(2, with_average, master, tmp_path, width)
+    assert first == late and 0.6 < first < 1.15, "alone it is 1, and the average of the steps after the join is above 1.2"
+
+
+def test_pruning_is_refused_before_the_first_step(master):
+    class Module(lightning.LightningModule):
+        def training_step(self, batch):
+            pytest.fail("it trains")
+
+        def configure_optimizers(self):
+            return torch.optim.SGD(self.parameters(), 0.01)
+
+    (module := Module()).net = Net(0)
+    callbacks = [lightning.pytorch.callbacks.ModelPruning("l1_unstructured"), pccl.torch.LightningCallback(master=master)]
+    trainer = lightning.Trainer(accelerator="cpu", max_epochs=1, logger=False, enable_checkpointing=False, callbacks=callbacks)
+    with pytest.raises(ValueError, match="cannot follow ModelPruning"):
+        trainer.fit(module, torch.utils.data.DataLoader(ROWS, BATCH))

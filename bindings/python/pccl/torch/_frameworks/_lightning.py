@@ -16,23 +16,26 @@ from typing import Any
 
 from ..._closing import keywords_of
 from ..._serving import _tell
+from .._base._launcher import refusal
 from .._base._termination import is_under_runner, leave_on_signal
 from .._loop._data_order import DataOrder, is_plain, restores_place
 from .._state import _state_bytes
 from .._training import _entry
 from .._training._record import StopCause
 from . import _lightning_autosave as saving
+from . import _lightning_pickles as pickles
 from . import _lightning_private as private
 from ._callback import Callback
 from ._facts import of_optimizers
+from ._lightning_averages import SharedAverages
 from ._lightning_best import Best
 from ._lightning_epochs import Feed, epochs_of, steps_until_end
 from ._lightning_pace import UpdatePace
 from ._lightning_patches import PATCHES
 from ._lightning_position import Join
-from ._lightning_replay import BatchHooks, SharedAverages
+from ._lightning_replay import BatchHooks
 from ._lightning_steps import Follower, accumulation, epochs_in, optimizer_steps, unfreezers
-from ._patches import Applied
+from ._patches import Applied, replaced
 from ._saves import warn_of_kept
 
 # Lightning is imported through `importlib`, because a type checker would need minutes to read it.
@@ -136,6 +139,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         self._run_follower: Follower | None = None
         self._run_best: Best | None = None
         self._averages: SharedAverages | None = None
+        self._is_autosaving = False
 
     @property
     def state_key(self) -> str:
@@ -176,6 +180,14 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
 
     def _on_sigterm(self, trainer: Any, *_: Any) -> None:
         leave_on_signal()
+
+    def _write_autosave(self, trainer: Any, folder: str) -> str:
+        with replaced(self, "_is_autosaving", True):
+            return saving.write(trainer, folder)
+
+    def on_save_checkpoint(self, trainer: Any, pl_module: Any, checkpoint: dict[str, Any]) -> None:
+        if self._is_autosaving:
+            pickles.drop_unsafe_hyperparameters(checkpoint)
 
     def _restore(self, trainer: Any, load: Callable[..., None], *arguments: Any, **named: Any) -> None:
         assert self._autosave_folder is not None
@@ -323,6 +335,9 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
 
     def _join(self, trainer: Any, pl_module: Any) -> Join:
         self._join_stage = "checking"
+        if any("ModelPruning" in private.kinds_of(one) for one in trainer.callbacks):
+            cause = "a run cannot follow ModelPruning, which replaces parameters in the training. Prune before or after `fit`"
+            raise refusal(ValueError(cause))
         per_step = optimizer_steps(trainer)
         total = _total_steps(trainer)
         pace = UpdatePace(self._saved_pace if self._loaded and self._saved_pace else Fraction(per_step))
@@ -338,6 +353,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         self._framework = replace(self._framework, unfreezes=bool(unfreezers(trainer)))
         loaders = private.loaders_of(trainer)
         if self._autosave_folder:
+            pickles.check(trainer, self)
             self._autosave_folder.learn(saving.facts_of_data(loaders))
         length = {"epochs": epochs_of(trainer, total)} if self._shares_epochs else {"total_steps": total}
         peer = self.make_participant(pl_module, optimizer=trainer.optimizers, loader=loaders, **length)
@@ -354,8 +370,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         if loaded:
             self._load_state(loaded[trainer.global_rank % len(loaded)])
         step = loaded[0]["steps"] if loaded else trainer.global_step // per_step
-        self._join_run(step, trainer.accumulate_grad_batches, functools.partial(saving.write, trainer))
-        self._averages = SharedAverages(trainer, self._loop, parts.method._role, missed=peer.steps - step)
+        self._averages = SharedAverages(trainer, parts.method._role)
+        self._join_run(step, trainer.accumulate_grad_batches, functools.partial(self._write_autosave, trainer))
         if self._early_orders:
             self._loop_parts.data.need_orders()
         member = self._loop.joined.received.get("counters", {})

@@ -38,6 +38,8 @@ PATCHES = Table(
         _of_callbacks("ModelCheckpoint", _SAVE_BEST, "_save_unless_behind"),
         _of_callbacks("ModelCheckpoint", _SAVE_LAST, "_save_unless_behind"),
         Patch("hooks of steps", _EPOCH, "advance", "run_batch", True),
+        Patch("hooks of steps", _STEP, "run", "optimize", True),
+        Patch("hooks of steps", f"{_EPOCH}.manual_optimization", "run", "optimize", True),
         Patch("share_epochs", _EPOCH, "run", "run_epoch", True),
         Patch("share_epochs", _EPOCH, "update_lr_schedulers", "update_schedulers", True),
         Patch("share_epochs", _EPOCH, "_should_check_val_fx", "should_validate", True),

@@ -134,12 +134,16 @@ def set_tracker(tracker: Any, value: int) -> None:
         setattr(tracker, field, value)
 
 
-def set_global_step(trainer: Any, step: int) -> None:
+def step_tracker(trainer: Any) -> Any:
+    """Returns the counters of optimizer steps. Their field `completed` is the trainer's `global_step`."""
     loop = trainer.fit_loop.epoch_loop
     if trainer.lightning_module.automatic_optimization:
-        set_tracker(loop.automatic_optimization.optim_progress.optimizer.step.total, step)
-    else:
-        set_tracker(loop.manual_optimization.optim_step_progress.total, step)
+        return loop.automatic_optimization.optim_progress.optimizer.step.total
+    return loop.manual_optimization.optim_step_progress.total
+
+
+def set_global_step(trainer: Any, step: int) -> None:
+    set_tracker(step_tracker(trainer), step)
 
 
 def skip_logged_steps(trainer: Any, steps: int) -> None:

@@ -1,4 +1,4 @@
-"""Shows the batch hooks of a Lightning program each step of the run, and shares a moving average of the weights among peers."""
+"""Shows the batch hooks of a Lightning program each step of the run."""
 
 from __future__ import annotations
 
@@ -8,12 +8,6 @@ from collections.abc import Callable
 from fractions import Fraction
 from typing import Any
 
-import torch
-
-from .._loop._loop_state import Loop
-from .._model import local_part
-from .._state._changed_buffers import pack, unpack
-from .._training._role import Role
 from . import _lightning_private as private
 from ._patches import replaced
 from ._replay import Call, Replayer, StepHooks, wants_replay
@@ -22,10 +16,6 @@ _START = "on_train_batch_start"
 _END = "on_train_batch_end"
 _FOLLOW_THE_RUN = {"LambdaCallback", "WeightAveraging"}
 """The built-in callbacks that are replayed. The others measure or save, which a skipped step must not repeat."""
-_MOST_SHARED = 8_000_000
-"""The largest number of elements of a weight average that the peers share.
-
-The average is sent without quantization, which would make each validation of a larger model slow."""
 
 
 def _is_replayed(owner: Any) -> bool:
@@ -114,39 +104,3 @@ class BatchHooks:
             self._replayer.replay(calls[:count], self._owners() if count > 0 else [], make)
         finally:
             private.set_global_step(trainer, present)
-
-
-class SharedAverages:
-    """Sends the averaged models of WeightAveraging callbacks along with the run's model, so that all peers have the same ones.
-
-    A peer offers its own only once it has taken part in half of the run's steps so far."""
-
-    def __init__(self, trainer: Any, loop: Loop, role: Role, missed: int) -> None:
-        self._models = [private.average_of(one) for one in trainer.callbacks if "WeightAveraging" in private.kinds_of(one)]
-        self._loop = loop
-        self._role = role
-        self._offers_from = 2 * missed
-        self._buffers = role.buffers
-        if self._buffers is None or not all(self._models) or sum(one.numel() for one in self._tensors()) > _MOST_SHARED:
-            self._models = []
-        elif self._models:
-            self._buffers.send_further(self._offer)
-
-    def __bool__(self) -> bool:
-        return bool(self._models)
-
-    def _tensors(self) -> list[torch.Tensor]:
-        return [one for model in self._models for one in model.state_dict().values() if torch.is_tensor(one)]
-
-    def _offer(self) -> bytes:
-        offers = self._loop.position.step >= self._offers_from and self._role.status.world_size > 1
-        return pack(list(map(local_part, self._tensors()))) if offers else b""
-
-    def take(self) -> None:
-        """Copies a received average into the WeightAveraging callbacks. Call it after all callbacks have seen the last step."""
-        if self._buffers is not None and (received := self._buffers.take_further()):
-            unpack(received, list(map(local_part, self._tensors())))
-
-    def close(self) -> None:
-        if self._buffers is not None:
-            self._buffers.send_further(bytes)

@@ -21,6 +21,7 @@ from ._lightning_position import Epochs, Iterators, Join, position_after_join
 from ._lightning_replay import BatchHooks
 from ._patches import Applied
 from ._replay import Skipped, Skips
+from ._step_view import StepViews
 
 MID_EPOCH = "You're resuming from a checkpoint that ended before the epoch ended"
 
@@ -67,6 +68,7 @@ class Follower:
         self._parts = parts
         self._skips = Skips(0)
         self._global_step = 0
+        self._views = StepViews()
         self.hooks: BatchHooks | None = None
         """Exists after the join if the method skips steps."""
         self.missed_epochs = missed_epochs
@@ -91,6 +93,17 @@ class Follower:
     def run_batch(self, trainer: Any, advance: Callable[[Any], None], fetcher: Any) -> None:
         assert self.hooks is not None
         self.hooks.run_batch(lambda: advance(fetcher))
+
+    def optimize(self, trainer: Any, run: Callable[..., Any], /, *arguments: Any, **named: Any) -> Any:
+        """Wraps `training_step` and the update. Their tests of `global_step` also cover the steps that this peer has skipped."""
+        tracker = private.step_tracker(trainer)
+        before = tracker.completed
+        tracker.completed = self._views.view(before)
+        try:
+            return run(*arguments, **named)
+        finally:
+            tracker.completed = int(tracker.completed)
+            self._views.count(tracker.completed - before)
 
     @property
     def is_divided(self) -> bool:

@@ -281,5 +281,5 @@ class Feed(Follower):
             # The peer has rejoined the run in another epoch, whose beginning the callbacks have not seen.
             handler.call_event("on_epoch_begin", args, state, control)
         for bar in (getattr(one, "training_bar", None) for one in handler.callbacks):
-            if hasattr(bar, "set_postfix_str"):
+            if bar is not None and hasattr(bar, "set_postfix_str"):
                 bar.set_postfix_str(f"epoch {state.epoch:.2f}, {self._peer.status.samples_per_s:.0f} samples/s", refresh=False)

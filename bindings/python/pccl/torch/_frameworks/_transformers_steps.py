@@ -13,6 +13,7 @@ from .._state._schedule_pace import Pacer
 from . import _transformers_private as private
 from ._patches import Applied
 from ._replay import Call, Replayer, Skipped, Skips, StepHooks, wants_replay
+from ._step_view import StepViews
 from ._transformers_patches import PATCHES
 
 _FLAGS_OF_A_STEP = "should_log", "should_evaluate", "should_save"
@@ -74,6 +75,7 @@ class Follower:
         self._skips = Skips(0)
         self._hooks = StepHooks(0)
         self._replayer = Replayer()
+        self._views = StepViews()
         self._tokens_seen = TokenCount(0)
         self._follows_hooks = trainer is not None and parts.method._role.context.traits.skips_in_epochs
         """Whether the method skips steps, so that `begin_step` and `end_step` wrap the Trainer's calls of all callbacks."""
@@ -116,15 +118,21 @@ class Follower:
             self._step(args, state)
 
     def begin_step(self, trainer: Any, begin: Callable[..., Any], /, *arguments: Any, **named: Any) -> Any:
-        """Wraps `on_step_begin` of all callbacks, so that none sees a step number twice."""
+        """Wraps `on_step_begin` of all callbacks, so that none sees a step number twice.
+
+        From then until the end of the step, tests of `global_step` also cover the steps that this peer has skipped."""
         handler = trainer.callback_handler
         due = handler.callbacks if self._hooks.begin() else self._of_real_steps()
-        return _call_only(handler, due, lambda: begin(*arguments, **named))
+        control = _call_only(handler, due, lambda: begin(*arguments, **named))
+        trainer.state.global_step = self._views.view(int(trainer.state.global_step))
+        return control
 
     def end_step(self, trainer: Any, end: Callable[..., Any], args: Any, state: Any, control: Any, **named: Any) -> Any:
         """Wraps `on_step_end` of all callbacks. It first makes the participant's step, and shows them the steps up to the run's.
 
         The Trainer then logs, evaluates, saves or ends its epoch if a skipped step would have done so."""
+        state.global_step = int(state.global_step)
+        self._views.count(1)
         skipped = self._step(args, state)
         calls = self._hooks.reach(state.global_step)
         self._replay(calls[:-1], args, state, control)
@@ -178,7 +186,7 @@ class Follower:
         """Makes calls of `on_step_begin` and `on_step_end` that the Trainer will not make. Their requests add up in `control`."""
         handler = self._trainer.callback_handler
         present = state.global_step, state.epoch
-        requested = set()
+        requested: set[str] = set()
 
         def make(callback: Any, number: int, call: Call) -> None:
             state.global_step = call.step
