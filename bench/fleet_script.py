@@ -117,6 +117,7 @@ class Script:
     def in_transformers(self, **run: Any) -> None:
         transformers = importlib.import_module("transformers")
         stretching = transformers.TrainerCallback()
+        stretching.pccl_replay = False
         stretching.on_step_begin, stretching.on_optimizer_step = self.begin_step, self.end_step
         with tempfile.TemporaryDirectory() as folder:
             arguments = transformers.TrainingArguments(
@@ -126,7 +127,7 @@ class Script:
             transformers.Trainer(
                 self.model, arguments, train_dataset=[{"input_ids": row, "labels": row} for row in self.rows],
                 optimizers=(self.optimizer, self.scheduler),
-                callbacks=[stretching, pccl.torch.TransformersCallback(share_epochs=True, **run)],
+                callbacks=[stretching, pccl.torch.TransformersCallback(autosave=False, **run)],
             ).train()  # fmt: skip
 
 

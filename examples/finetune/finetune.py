@@ -50,7 +50,7 @@ rows = [{"input_ids": row, "labels": row} for row in torch.split(tokens, options
 if len(rows) < options.held_out + options.batch:
     sys.exit(f"{options.text} is too short: it has {len(tokens)} tokens. Use a longer text, or a smaller --length or --held-out")
 
-settings = {"method": pccl.torch.AutoDiLoCo} if options.method == "auto" else {"sync_every": options.sync_every}
+settings = {"share_epochs": False, "autosave": False} if options.method == "auto" else {"sync_every": options.sync_every}
 callback = pccl.torch.TransformersCallback(**settings, min_peers=options.min_peers)
 trainer = transformers.Trainer(
     model,

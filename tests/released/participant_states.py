@@ -110,7 +110,7 @@ def with_participant(model, settings, work, stored):
 
 
 def with_transformers(model, settings, work, stored):
-    callback = pccl.torch.TransformersCallback(model.method, **settings)
+    callback = pccl.torch.TransformersCallback(model.method, share_epochs=False, autosave=False, **settings)
     arguments = transformers.TrainingArguments(
         work, max_steps=model.last_step, save_steps=SAVED_STEP, per_device_train_batch_size=BATCH,
         lr_scheduler_type="constant", max_grad_norm=0, use_cpu=True, report_to=[], disable_tqdm=True,
@@ -136,7 +136,7 @@ def with_lightning(model, settings, work, stored):
             if trainer.global_step == SAVED_STEP:
                 trainer.save_checkpoint(work / "lightning.ckpt")
 
-    module, callback = Module(), pccl.torch.LightningCallback(model.method, **settings)
+    module, callback = Module(), pccl.torch.LightningCallback(model.method, share_epochs=False, autosave=False, **settings)
     module.model = model
     trainer = lightning.Trainer(
         accelerator="cpu", max_steps=model.last_step, callbacks=[callback, Saver()], default_root_dir=work, logger=False,

@@ -143,7 +143,7 @@ def with_transformers(net, run):
             max_grad_norm=float(script.clipping == "norm"), lr_scheduler_type="constant", use_cpu=True, report_to=[],
             save_strategy="no", logging_strategy="no", disable_tqdm=True, remove_unused_columns=False,
         )  # fmt: skip
-        callbacks = [Hooks(), *([pccl.torch.TransformersCallback(share_epochs=True, **run)] if run else [])]
+        callbacks = [Hooks(), *([pccl.torch.TransformersCallback(autosave=False, **run)] if run else [])]
         trainer = Trainer(net, arguments, train_dataset=script.rows(), optimizers=(net.optimizer(), None), callbacks=callbacks)
         trainer.model_accepts_loss_kwargs = bool(script.tokens)
         if script.scales_loss:
@@ -183,7 +183,7 @@ def with_lightning(net, run):
         settings["plugins"] = [lightning.pytorch.plugins.MixedPrecision("16-mixed", "cpu", scaler())]
     lightning.Trainer(
         accelerator="cpu", max_epochs=1, accumulate_grad_batches=script.accumulation, logger=False, enable_checkpointing=False,
-        callbacks=[pccl.torch.LightningCallback(share_epochs=True, **run)] if run else [], enable_progress_bar=False,
+        callbacks=[pccl.torch.LightningCallback(autosave=False, **run)] if run else [], enable_progress_bar=False,
         enable_model_summary=False, **settings,
     ).fit(module, data.DataLoader(script.rows(), shuffle=True))  # fmt: skip
 

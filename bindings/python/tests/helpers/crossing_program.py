@@ -163,7 +163,7 @@ class Process:
 
         Callback.make_participant = remember
         if self.choice.entrance != "launcher":
-            return [kind(pccl.torch.AutoDiLoCo, share_epochs=self.has_epochs, scale_lr=self.scale_lr)]
+            return [kind(pccl.torch.AutoDiLoCo, share_epochs=self.has_epochs, scale_lr=self.scale_lr, autosave=False)]
         options = "--share", "--set", f"share_epochs={self.has_epochs}", "--set", f"scale_lr={self.scale_lr}"
         command = program("pccl-run"), *options, "sh", "-c", 'echo "$PCCL_SHARE"; cat'
         self.launcher = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)

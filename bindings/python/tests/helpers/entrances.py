@@ -117,12 +117,13 @@ class WithParticipant(Entrance):
 class WithTransformers(Entrance):
     def train(self, resumes):
         watch = transformers.TrainerCallback()
+        watch.pccl_replay = False
         watch.on_step_begin = lambda args, state, control, **_: self.begin_step(state.global_step)
         arguments = transformers.TrainingArguments(
             self.folder, max_steps=STEPS, per_device_train_batch_size=4, save_steps=SAVED_AT, use_cpu=True, report_to=[],
             disable_tqdm=True,
         )  # fmt: skip
-        callbacks = [watch, pccl.torch.TransformersCallback(master=self.master, **self.settings)]
+        callbacks = [watch, pccl.torch.TransformersCallback(master=self.master, share_epochs=False, autosave=False, **self.settings)]
         trainer = transformers.Trainer(
             self.net, arguments, train_dataset=self.rows, optimizers=(self.optimizer, self.scheduler), callbacks=callbacks
         )
@@ -150,7 +151,7 @@ class WithLightning(Entrance):
         for name, layer in self.net.named_children():
             module.add_module(name, layer)
         saving = ModelCheckpoint(self.folder, "{step}", every_n_train_steps=SAVED_AT, save_top_k=-1)
-        callback = pccl.torch.LightningCallback(master=self.master, **self.settings)
+        callback = pccl.torch.LightningCallback(master=self.master, share_epochs=False, autosave=False, **self.settings)
         self.trainer = lambda: callback.participant.method
         trainer = lightning.Trainer(
             accelerator="cpu", logger=False, enable_progress_bar=False, enable_model_summary=False, max_steps=STEPS,

@@ -62,7 +62,8 @@ class Program:
         torch.manual_seed(0)
         self.net, self.rates, self.logs = Net(), [], []
         self.data = Stream() if self.iterable else rows()
-        rounds = {} if self.method == "AutoDiLoCo" else {"sync_every": 4}
+        of_callback = {} if isinstance(self, WithAccelerate) else {"share_epochs": False, "autosave": False}
+        rounds = of_callback if self.method == "AutoDiLoCo" else {"sync_every": 4}
         self.arguments = [getattr(pccl.torch, self.method)], rounds | self.settings
         self.prepare()
 
@@ -113,8 +114,8 @@ class WithTransformers(Program):
         self.callback = Watching(*self.arguments[0], **self.arguments[1])
         saving = {"save_steps": self.save_every} if self.save_every else {"save_strategy": "no"}
         arguments = transformers.TrainingArguments(
-            self.folder, max_steps=self.steps, per_device_train_batch_size=BATCH, logging_steps=2, use_cpu=True, report_to=[],
-            disable_tqdm=True, dataloader_num_workers=self.workers, **saving, **self.options,
+            self.folder, per_device_train_batch_size=BATCH, logging_steps=2, use_cpu=True, report_to=[],
+            disable_tqdm=True, dataloader_num_workers=self.workers, **saving, **{"max_steps": self.steps} | self.options,
         )  # fmt: skip
         self.trainer = transformers.Trainer(
             self.net, arguments, train_dataset=self.data, optimizers=self.optimize(), callbacks=[Logger(), self.callback]

@@ -42,7 +42,7 @@ def with_transformers(net, folder, settings, resume=None, stops=True):
         eval_strategy="epoch", save_strategy="epoch", load_best_model_at_end=stops, save_total_limit=1 if stops else None,
         use_cpu=True, report_to=[], disable_tqdm=True, label_names=["labels"], prediction_loss_only=True,
     )  # fmt: skip
-    callbacks = [pccl.torch.TransformersCallback(share_epochs=True, **settings)] if settings else []
+    callbacks = [pccl.torch.TransformersCallback(autosave=False, **settings)] if settings else []
     callbacks += [transformers.EarlyStoppingCallback(PATIENCE)] * stops
     trainer = transformers.Trainer(
         net, arguments, train_dataset=ROWS, eval_dataset=ROWS[:1], optimizers=(net.optimizer(), None), callbacks=callbacks
@@ -62,7 +62,7 @@ def with_lightning(net, folder, settings):
             return net.optimizer()
 
     (module := Module()).net, saver = net, ModelCheckpoint(folder, monitor="metric")
-    callbacks = [pccl.torch.LightningCallback(share_epochs=True, **settings), saver, EarlyStopping("metric", patience=PATIENCE)]
+    callbacks = [pccl.torch.LightningCallback(autosave=False, **settings), saver, EarlyStopping("metric", patience=PATIENCE)]
     quiet = {"logger": False, "enable_progress_bar": False, "enable_model_summary": False, "num_sanity_val_steps": 0}
     trainer = lightning.Trainer(accelerator="cpu", max_epochs=EPOCHS, callbacks=callbacks, **quiet)
     trainer.fit(module, torch.utils.data.DataLoader(ROWS), torch.utils.data.DataLoader(ROWS[:1]))

@@ -16,6 +16,7 @@ from torch.utils import data
 from world import until
 
 # All rows have about one size. A peer with far larger ones can be an outlier, and its samples are then repeated.
+PLAIN = {"share_epochs": False, "autosave": False}
 ROWS = [{"x": torch.cos(i + 2 * torch.arange(3.0)), "labels": torch.tensor(i)} for i in range(122)]
 STEPS = 3 * 21  # with batches of 3, and two in a step
 
@@ -76,7 +77,7 @@ def with_transformers(notes, folder, resumes=False, per_step=2, **settings):
         folder, num_train_epochs=3, per_device_train_batch_size=3, gradient_accumulation_steps=per_step, use_cpu=True,
         report_to=[], eval_strategy="epoch", save_steps=30,
     )  # fmt: skip
-    callbacks = [Every(), pccl.torch.TransformersCallback(pccl.torch.AutoDiLoCo, **settings), Each(), Paired()]
+    callbacks = [Every(), pccl.torch.TransformersCallback(pccl.torch.AutoDiLoCo, **PLAIN | settings), Each(), Paired()]
     trainer = Trainer(net, arguments, train_dataset=ROWS, eval_dataset=ROWS[:2], optimizers=optimize(net), callbacks=callbacks)
     assert trainer.train(f"{folder}/checkpoint-30" if resumes else None).global_step == STEPS
     return notes
@@ -120,7 +121,7 @@ def with_lightning(notes, folder, resumes=False, **settings):
     module, log = Module(), lightning.pytorch.loggers.CSVLogger(folder)
     module.net = frameworks.Net()
     saving = ModelCheckpoint(folder, "checkpoint-{step}", every_n_train_steps=30, save_top_k=-1, auto_insert_metric_name=False)
-    callbacks = [Paired(), pccl.torch.LightningCallback(pccl.torch.AutoDiLoCo, **settings), Every(), Each(), saving]
+    callbacks = [Paired(), pccl.torch.LightningCallback(pccl.torch.AutoDiLoCo, **PLAIN | settings), Every(), Each(), saving]
     callbacks.append(lightning.pytorch.callbacks.EMAWeightAveraging(decay=0.9))
     trainer = lightning.Trainer(
         accelerator="cpu", max_epochs=3, accumulate_grad_batches=2, num_sanity_val_steps=0, callbacks=callbacks, logger=log,
@@ -234,7 +235,7 @@ def optimize_manually(number, master):
 
     notes, module = Notes(0.01), Module()
     module.net, module.automatic_optimization = frameworks.Net(), False
-    callbacks = [pccl.torch.LightningCallback(share_epochs=True, master=master, min_peers=2)]
+    callbacks = [pccl.torch.LightningCallback(autosave=False, master=master, min_peers=2)]
     trainer = lightning.Trainer(accelerator="cpu", max_epochs=3, callbacks=callbacks, logger=False, enable_checkpointing=False)
     trainer.fit(module, data.DataLoader(ROWS, 3))
     return notes
@@ -256,7 +257,7 @@ def with_batch_of_its_own(number, master, folder, has_begun, is_refused):
         folder / str(number), num_train_epochs=1, per_device_train_batch_size=2 + 2 * number, use_cpu=True, report_to=[],
         eval_strategy="steps", eval_steps=20, save_steps=20, load_best_model_at_end=True,
     )  # fmt: skip
-    callbacks = [Waits(), pccl.torch.TransformersCallback(share_epochs=True, master=master)]
+    callbacks = [Waits(), pccl.torch.TransformersCallback(autosave=False, master=master)]
     trainer = transformers.Trainer(frameworks.Net(), arguments, train_dataset=ROWS, eval_dataset=ROWS[:2], callbacks=callbacks)
     if number == 0:
         return trainer.train().global_step

@@ -41,7 +41,7 @@ class Module(lightning.LightningModule):
 
 def fit(master, pattern, limits, pause_s=0.0, callbacks=(), ckpt_path=None, **settings):
     module = Module(PATTERNS[pattern][0], pause_s)
-    own = [pccl.torch.LightningCallback(share_epochs=True, master=master, **settings)] if master else []
+    own = [pccl.torch.LightningCallback(share_epochs=True, autosave=False, master=master, **settings)] if master else []
     trainer = lightning.Trainer(
         accelerator="cpu", callbacks=[*own, *callbacks], logger=False, enable_checkpointing=False, enable_progress_bar=False,
         enable_model_summary=False, **limits,

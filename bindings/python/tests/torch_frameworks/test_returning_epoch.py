@@ -75,7 +75,7 @@ def with_transformers(machine, **settings):
         machine.folder / str(machine.number), num_train_epochs=EPOCHS, per_device_train_batch_size=1, use_cpu=True,
         report_to=[], save_strategy="no", disable_tqdm=True,
     )  # fmt: skip
-    callbacks = [pccl.torch.TransformersCallback(share_epochs=True, **settings), Hooks()]
+    callbacks = [pccl.torch.TransformersCallback(autosave=False, **settings), Hooks()]
     transformers.Trainer(frameworks.Net(), arguments, train_dataset=ROWS, callbacks=callbacks).train()
 
 
@@ -93,7 +93,7 @@ def with_lightning(machine, **settings):
 
     module = Module()
     module.net = frameworks.Net()
-    callbacks = [pccl.torch.LightningCallback(share_epochs=True, **settings)]
+    callbacks = [pccl.torch.LightningCallback(autosave=False, **settings)]
     trainer = lightning.Trainer(
         accelerator="cpu", max_epochs=EPOCHS, callbacks=callbacks, logger=False, enable_checkpointing=False
     )

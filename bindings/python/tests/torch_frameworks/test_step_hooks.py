@@ -82,7 +82,7 @@ def with_transformers(net, folder, accumulation, settings, ends_epochs=False):
         folder, num_train_epochs=2, per_device_train_batch_size=BATCH, gradient_accumulation_steps=accumulation, use_cpu=True,
         report_to=[], save_strategy="no", disable_tqdm=True, include_num_input_tokens_seen="all",
     )  # fmt: skip
-    callbacks = [Hooks(), pccl.torch.TransformersCallback(pccl.torch.AutoDiLoCo, **settings)]
+    callbacks = [Hooks(), pccl.torch.TransformersCallback(autosave=False, **settings)]
     trainer = transformers.Trainer(net, arguments, train_dataset=ROWS, callbacks=callbacks)
     net.step = lambda: trainer.state.global_step
     trainer.train()
@@ -118,13 +118,13 @@ def with_lightning(net, folder, accumulation, settings, ends_epochs=False):
     net.step = lambda: module.global_step
     lightning.Trainer(
         accelerator="cpu", max_epochs=2, accumulate_grad_batches=accumulation, logger=False, enable_checkpointing=False,
-        enable_progress_bar=False, callbacks=[hooks, pccl.torch.LightningCallback(pccl.torch.AutoDiLoCo, **settings)],
+        enable_progress_bar=False, callbacks=[hooks, pccl.torch.LightningCallback(autosave=False, **settings)],
     ).fit(module, torch.utils.data.DataLoader(ROWS, BATCH))  # fmt: skip
     return [of_module, of_callback]
 
 
 def member(number, program, master, folder, accumulation):
-    settings = {"master": master, "min_peers": 2, "share_epochs": True, "scale_lr": True}
+    settings = {"master": master, "min_peers": 2}
     net = Net(0.005 + 0.01 * number)
     return program(net, folder / str(number), accumulation, settings), net.batches, net.events
 
@@ -173,7 +173,7 @@ def with_average(number, master, folder, width):
             return torch.optim.SGD([self.weight], 0.01)
 
     until(lambda: number == 0 or (folder / "late").exists(), 50)
-    own = pccl.torch.LightningCallback(master=master, share_epochs=True)
+    own = pccl.torch.LightningCallback(master=master, autosave=False)
     quiet = dict.fromkeys(("logger", "enable_checkpointing", "enable_progress_bar"), False)
     callbacks = [lightning.pytorch.callbacks.WeightAveraging(), own]
     trainer = lightning.Trainer(accelerator="cpu", max_epochs=1, callbacks=callbacks, **quiet)
@@ -197,7 +197,7 @@ def test_pruning_is_refused_before_the_first_step(master):
             return torch.optim.SGD(self.parameters(), 0.01)
 
     (module := Module()).net = Net(0)
-    callbacks = [lightning.pytorch.callbacks.ModelPruning("l1_unstructured"), pccl.torch.LightningCallback(master=master)]
+    callbacks = [lightning.pytorch.callbacks.ModelPruning("l1_unstructured"), pccl.torch.LightningCallback(master=master, autosave=False)]
     trainer = lightning.Trainer(accelerator="cpu", max_epochs=1, logger=False, enable_checkpointing=False, callbacks=callbacks)
     with pytest.raises(ValueError, match="cannot follow ModelPruning"):
         trainer.fit(module, torch.utils.data.DataLoader(ROWS, BATCH))

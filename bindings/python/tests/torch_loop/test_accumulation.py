@@ -115,7 +115,7 @@ def with_transformers(net, folder, counts=None, generates=False, **settings):
     )  # fmt: skip
     if generates:
         arguments.steps_per_generation = BATCHES
-    callbacks = [pccl.torch.TransformersCallback(share_epochs=True, **settings), Watching()]
+    callbacks = [pccl.torch.TransformersCallback(share_epochs=True, autosave=False, **settings), Watching()]
     optimizers = net.optimize(lambda: trainer.state.global_step)
     trainer = Trainer(net, arguments, train_dataset=ROWS, eval_dataset=ROWS[:2], optimizers=optimizers, callbacks=callbacks)
     trainer.model_accepts_loss_kwargs = bool(counts)
@@ -147,7 +147,7 @@ def with_lightning(net, folder, **settings):
     (module := Module()).net = net
     trainer = lightning.Trainer(
         accelerator="cpu", max_epochs=EPOCHS, accumulate_grad_batches=BATCHES, num_sanity_val_steps=0, logger=False,
-        callbacks=[pccl.torch.LightningCallback(share_epochs=True, **settings)], val_check_interval=2 * BATCHES + 1,
+        callbacks=[pccl.torch.LightningCallback(share_epochs=True, autosave=False, **settings)], val_check_interval=2 * BATCHES + 1,
         enable_checkpointing=False, enable_progress_bar=False, enable_model_summary=False, gradient_clip_val=2,
     )  # fmt: skip
     trainer.fit(module, data.DataLoader(ROWS, BATCH), data.DataLoader(ROWS[:1]))

@@ -185,7 +185,7 @@ class Plateau(lightning.LightningModule):
 
 def with_lightning(number, master, folder, by_epoch):
     module, folder = Plateau(0.06 * number), folder / str(number)
-    callbacks = [EarlyStopping("held", patience=2), pccl.torch.LightningCallback(AutoDiLoCo, master=master, min_peers=2)]
+    callbacks = [EarlyStopping("held", patience=2), pccl.torch.LightningCallback(share_epochs=False, autosave=False, master=master, min_peers=2)]
     callbacks.append(ModelCheckpoint(folder, every_n_train_steps=13, save_top_k=-1))
     trainer = lightning.Trainer(
         accelerator="cpu", logger=False, enable_progress_bar=False, max_epochs=9, num_sanity_val_steps=0, callbacks=callbacks,
@@ -205,7 +205,7 @@ def with_transformers(number, master, folder, by_epoch):
         disable_tqdm=True, learning_rate=0.05,
     )  # fmt: skip
     data = {"train_dataset": frameworks.rows(), "eval_dataset": frameworks.rows()}
-    callback = pccl.torch.TransformersCallback(AutoDiLoCo, master=master, min_peers=2)
+    callback = pccl.torch.TransformersCallback(share_epochs=False, autosave=False, master=master, min_peers=2)
     (trainer := transformers.Trainer(model, arguments, **data, callbacks=[callback])).train()
     seen = [(line["step"], line["eval_loss"]) for line in trainer.state.log_history if "eval_loss" in line]
     return seen, digest(model), trainer.state.best_model_checkpoint.rpartition("/")[2]

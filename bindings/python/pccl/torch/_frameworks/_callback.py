@@ -7,18 +7,26 @@ import multiprocessing
 from collections.abc import Callable
 from typing import Any, Literal
 
+from torch.utils.data import IterableDataset
+
 from ..._arguments import flag
 from .._base import _launcher
 from .._base._termination import shield_forked_workers
+from .._loop._data_order import length_of
 from .._loop._loop_state import Framework, Loop
 from .._loop._participant import Participant, check_method, loop_of
 from .._loop._parts import Parts
+from .._methods import AutoDiLoCo
 from .._trainer import Trainer, TrainerStatus
 from .._training._role import can_continue, end_if_left
 from ._autosave_folder import AutosaveFolder
 from ._clock_saves import ClockSaves
 from ._saves import Saves
 from ._tally import Tally
+
+
+def _optional_flag(value: Any, name: str) -> bool | None:
+    return None if value is None else flag(value, name)
 
 
 class Callback:
@@ -28,6 +36,10 @@ class Callback:
     _HOW_TO_SAVE = "Use those"
     _saves: Saves | None = None
     _autosaves = False
+    _needs_autosaves = False
+    """Whether the program has asked for autosaves, and has not only got them by default."""
+    _chooses_sharing = False
+    """Whether each training shares its epochs if it can, because the program has not said whether it should."""
     _is_launched = False
     """Whether `pccl-run --share` has attached this callback, and not the program itself."""
     _autosave_folder: AutosaveFolder | None = None
@@ -42,11 +54,18 @@ class Callback:
             )
         if "epochs" in settings:
             raise TypeError("invalid argument: a callback takes the number of epochs from its framework. Pass share_epochs=True")
-        self._shares_epochs = flag(settings.pop("share_epochs", False), "share_epochs")
-        self._autosaves = flag(settings.pop("autosave", False), "autosave")
-        if settings.get("scale_lr") is not None and flag(settings["scale_lr"], "scale_lr") and not self._shares_epochs:
+        shares, autosaves = (_optional_flag(settings.pop(name, None), name) for name in ("share_epochs", "autosave"))
+        scales = _optional_flag(settings.get("scale_lr"), "scale_lr")
+        if scales and shares is False:
             raise ValueError("invalid argument: scale_lr needs shared epochs. Pass share_epochs=True, or leave scale_lr out")
-        self._method = check_method(method, self._shares_epochs or bool(settings.get("different_data")))
+        self._shares_epochs = bool(shares or scales)
+        has_own_data = bool(settings.get("different_data"))
+        self._method = check_method(method, settings, self._shares_epochs or has_own_data)
+        is_auto = isinstance(self._method, type) and issubclass(self._method, AutoDiLoCo)
+        is_open = shares is None and not scales
+        self._chooses_sharing = is_auto and is_open and not has_own_data and settings.get("vary_data") is not False
+        self._autosaves = is_auto if autosaves is None else autosaves
+        self._needs_autosaves = bool(autosaves)
         self.settings = settings
         # A framework can start its data loader workers before the participant exists, so they are shielded from signals now.
         shield_forked_workers()
@@ -58,6 +77,22 @@ class Callback:
 
         `program` has the arguments of `Participant` that come from the framework."""
         return Participant(self._method, model, _framework=self._framework, **{**program, **self.settings})
+
+    def _choose_sharing(self, loaders: list[Any], has_max_steps: bool, is_possible: bool = True) -> None:
+        """Decides whether this training shares its epochs, unless the program has decided that.
+
+        `is_possible` is false if the framework's own settings prevent it."""
+        if not self._chooses_sharing:
+            return
+        data = getattr(loaders[0], "dataset", None) if len(loaders) == 1 else None
+        self._shares_epochs = is_possible and length_of(data) is not None and not isinstance(data, IterableDataset)
+        if self._shares_epochs and has_max_steps:
+            raise _launcher.refusal(
+                ValueError(
+                    "invalid argument: max_steps can count the work of all machines or of each one. Pass share_epochs=True if the "
+                    "machines should divide these steps, or share_epochs=False if each should make them all"
+                )
+            )
 
     def _join_run(self, step: int, batches_per_step: int, write: Callable[[str], str]) -> Saves:
         assert self.participant is not None

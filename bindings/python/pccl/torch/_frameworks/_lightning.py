@@ -29,7 +29,7 @@ from ._callback import Callback
 from ._facts import of_optimizers
 from ._lightning_averages import SharedAverages
 from ._lightning_best import Best
-from ._lightning_epochs import Feed, epochs_of, steps_until_end
+from ._lightning_epochs import Feed, allows_sharing, epochs_of, steps_until_end
 from ._lightning_pace import UpdatePace
 from ._lightning_patches import PATCHES
 from ._lightning_position import Join
@@ -77,20 +77,21 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
     """Makes a `lightning.Trainer` a peer of a run. docs/training/frameworks.md describes what it does.
 
     Args:
-        method: The class of a training method, best `AutoDiLoCo`. The default is AutoDiLoCo with `share_epochs` or
-            `different_data`, and otherwise DiLoCo with `outer_optimizer="auto"`.
-        share_epochs: The peers divide the samples of `max_epochs`.
+        method: The class of a training method. The default is `AutoDiLoCo`, or DiLoCo with `outer_optimizer="auto"` if you pass
+            a setting of DiLoCo, such as `sync_every`.
+        share_epochs: The peers divide the samples of `max_epochs`. With AutoDiLoCo, they do so by default where they can.
         scale_lr: With `share_epochs`, the run divides `accumulate_grad_batches`, and raises the learning rate for the rest.
         divide_accumulation: False keeps the Trainer's accumulation, so that `scale_lr` only raises the learning rate.
-        autosave: The callback saves by the clock in `default_root_dir`, and `fit` resumes.
+        autosave: The callback saves by the clock in `default_root_dir`, and `fit` resumes. It is the default with AutoDiLoCo.
         settings: The arguments of `Participant` and of the method, such as `master` and `sync_every`. The common ones are named
             parameters, so that LightningCLI accepts them under `init_args`; None stands for the default.
 
     Example:
-        trainer = lightning.Trainer(..., callbacks=[pccl.torch.LightningCallback(pccl.torch.AutoDiLoCo)])
+        trainer = lightning.Trainer(..., callbacks=[pccl.torch.LightningCallback()])
     """
 
     _HOW_TO_SAVE = 'Pass autosave=True, or add ModelCheckpoint(directory, save_last=True) and pass ckpt_path="last" to fit'
+    _is_autosaving = False
 
     def __init__(
         self,
@@ -139,7 +140,6 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         self._run_follower: Follower | None = None
         self._run_best: Best | None = None
         self._averages: SharedAverages | None = None
-        self._is_autosaving = False
 
     @property
     def state_key(self) -> str:
@@ -270,6 +270,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             save(*arguments, **named)
 
     def _on_new_loaders(self, trainer: Any, load_states: Callable[[], None]) -> None:
+        if self.participant is None or not self.participant.in_run:
+            self._choose_sharing(private.loaders_of(trainer), trainer.max_steps >= 0, allows_sharing(trainer))
         loaders = [] if self._shares_epochs else private.loaders_of(trainer)
         orders = []
         if self.participant is not None and self.participant.in_run:
@@ -338,6 +340,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         if any("ModelPruning" in private.kinds_of(one) for one in trainer.callbacks):
             cause = "a run cannot follow ModelPruning, which replaces parameters in the training. Prune before or after `fit`"
             raise refusal(ValueError(cause))
+        self._choose_sharing(private.loaders_of(trainer), trainer.max_steps >= 0, allows_sharing(trainer))
         per_step = optimizer_steps(trainer)
         total = _total_steps(trainer)
         pace = UpdatePace(self._saved_pace if self._loaded and self._saved_pace else Fraction(per_step))

@@ -27,27 +27,35 @@ from ._patches import Applied
 from ._replay import Skipped, Skips
 
 
+def _obstacle(trainer: Any, is_endless: bool, is_limited: bool) -> str:
+    """Returns the setting of the Trainer with which peers cannot share an epoch and its remedy, or an empty string."""
+    varies = any(hasattr(one, "get_accumulate_grad_batches") for one in trainer.callbacks)
+    obstacles = {
+        "a run without an end. Set max_epochs": is_endless,
+        "limit_train_batches. Give the sampler that length instead": is_limited,
+        "reload_dataloaders_every_n_epochs. Give the data set a set_epoch instead": trainer.reload_dataloaders_every_n_epochs,
+        "dataloader_iter. Let training_step take a batch": private.passes_iterator(trainer),
+        "a changing accumulation. Fix its size": varies,
+    }
+    return next(filter(obstacles.get, obstacles), "")
+
+
+def allows_sharing(trainer: Any) -> bool:
+    """Returns whether the Trainer's settings allow shared epochs. It works before Lightning has counted the batches."""
+    is_limited = isinstance(trainer.limit_train_batches, int) or trainer.limit_train_batches < 1
+    return not _obstacle(trainer, trainer.max_epochs < 0 and trainer.max_steps < 0, is_limited)
+
+
 def epochs_of(trainer: Any, total_steps: int | None) -> float:
     """Returns the length of the run in epochs. Raises for Trainer settings with which peers cannot share an epoch."""
     loaders = private.loaders_of(trainer)
     if len(loaders) != 1 or trainer.num_training_batches == math.inf:
         # Any value will do: `Participant` refuses these loaders, with an error that names the cause.
         return 1
-    for is_used, what, instead in [
-        (total_steps is None, "a run without an end", "Set max_epochs"),
-        (trainer.num_training_batches != length_of(loaders[0]), "limit_train_batches", "Give the sampler that length instead"),
-        (trainer.reload_dataloaders_every_n_epochs, "reload_dataloaders_every_n_epochs", "Give the data set a set_epoch instead"),
-        (private.passes_iterator(trainer), "dataloader_iter", "Let training_step take a batch"),
-        (
-            any(hasattr(one, "get_accumulate_grad_batches") for one in trainer.callbacks),
-            "a changing accumulation",
-            "Fix its size",
-        ),
-    ]:
-        if is_used:
-            raise of_sharing(
-                ValueError(f"invalid argument: share_epochs does not work with {what}. {instead}, or leave share_epochs out")
-            )
+    is_limited = trainer.num_training_batches != length_of(loaders[0])
+    if obstacle := _obstacle(trainer, total_steps is None, is_limited):
+        raise of_sharing(ValueError(f"invalid argument: share_epochs does not work with {obstacle}, or pass share_epochs=False"))
+    assert total_steps is not None
     epochs: float = total_steps / math.ceil(trainer.num_training_batches / trainer.accumulate_grad_batches)
     return min(epochs, trainer.max_epochs - 1) if any(map(private.adds_epoch, trainer.callbacks)) else epochs
 

@@ -50,14 +50,14 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
     """Makes a `transformers.Trainer` a peer of a run. docs/training/frameworks.md describes what it does.
 
     Args:
-        method: The class of a training method, best `AutoDiLoCo`. The default is AutoDiLoCo with `share_epochs` or
-            `different_data`, and otherwise DiLoCo with `outer_optimizer="auto"`.
-        settings: The arguments of `Participant` and of the method, such as `master` and `min_peers`. With `share_epochs=True`,
-            the peers divide the samples of `num_train_epochs`, and the default method is AutoDiLoCo. With `autosave=True`,
-            the callback saves by the clock in `output_dir`, and `train` resumes.
+        method: The class of a training method. The default is `AutoDiLoCo`, or DiLoCo with `outer_optimizer="auto"` if you pass
+            a setting of DiLoCo, such as `sync_every`.
+        settings: The arguments of `Participant` and of the method, such as `master` and `min_peers`. With AutoDiLoCo, the peers
+            divide the samples of `num_train_epochs` unless you pass `share_epochs=False`. The callback also saves by the clock in
+            `output_dir`, and `train` resumes, unless you pass `autosave=False`.
 
     Example:
-        trainer = transformers.Trainer(..., callbacks=[pccl.torch.TransformersCallback(pccl.torch.AutoDiLoCo)])
+        trainer = transformers.Trainer(..., callbacks=[pccl.torch.TransformersCallback()])
     """
 
     _HOW_TO_SAVE = "Pass autosave=True, or set output_dir and save_steps in TrainingArguments and pass resume_from_checkpoint"
@@ -84,7 +84,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         self._end(self._training)
         frame = private.training_frame()
         self._join_stage = "checking"
-        if self._autosaves and not self._autosave_folder:
+        if self._needs_autosaves and not self._autosave_folder:
             raise TypeError("invalid argument: autosave needs a trainer that calls Trainer.train. Leave it out")
         private.check(frame, resumes=state.global_step > 0)
         trainer = frame and frame.f_locals["self"]
@@ -93,6 +93,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         model = model if trainer is None or isinstance(model, torch.nn.Module) else trainer.model
         epoch_steps = math.ceil((length_of(parts.get("train_dataloader")) or 0) / args.gradient_accumulation_steps)
         length = {"total_steps": state.max_steps}
+        self._choose_sharing([parts.get("train_dataloader")], args.max_steps > 0, is_possible=trainer is not None)
         if self._shares_epochs:
             private.check_sharing(trainer)
             length = {"epochs": state.max_steps / max(1, epoch_steps) if args.max_steps > 0 else args.num_train_epochs}

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import inspect
 import os
 import time
 import warnings
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from types import TracebackType
 from typing import Any, Self, TypeVar
@@ -66,13 +67,14 @@ def _make_trainer(
     return call_with_additions(call, additions)
 
 
-def check_method(method: Any, counts_samples: bool = False) -> type[Trainer]:
+def check_method(method: Any, settings: Iterable[str], counts_samples: bool) -> type[Trainer]:
     """Validates and returns the class of the training method.
 
-    None selects DiLoCo with `outer_optimizer="auto"`, or AutoDiLoCo if `counts_samples` is true, which means that the run must
-    weight its peers by their samples."""
+    None selects AutoDiLoCo. If the names in `settings` include one that only DiLoCo has, it selects DiLoCo with
+    `outer_optimizer="auto"` instead, unless the run must weight its peers by their samples (`counts_samples`)."""
     if method is None:
-        method = AutoDiLoCo if counts_samples else _recommended
+        of_rounds = inspect.signature(DiLoCo).parameters.keys() - inspect.signature(AutoDiLoCo).parameters.keys()
+        method = AutoDiLoCo if counts_samples or of_rounds.isdisjoint(settings) else _recommended
     if not callable(method):
         raise TypeError(f"invalid argument: method is {shown(method)}. Pass the class of a method, such as pccl.torch.DiLoCo")
     return method  # type: ignore[no-any-return]
@@ -110,8 +112,8 @@ class Participant:
     """Connects a training loop to a run. The loop gets the run's step, learning rate and final model, and batches of its own.
 
     Args:
-        method: The class of a training method; `AutoDiLoCo` is recommended. The default is AutoDiLoCo with `epochs` or
-            `different_data`, and otherwise DiLoCo with `outer_optimizer="auto"`.
+        method: The class of a training method. The default is `AutoDiLoCo`, or DiLoCo with `outer_optimizer="auto"` if you pass
+            a setting of DiLoCo, such as `sync_every`.
         model: The module to train. If torch.distributed has several processes, they join together as one island.
         optimizer: The inner optimizer, or a list of them. Their parameters are averaged, including those outside `model`.
         scheduler: A learning rate scheduler, or a list of them. It keeps the pace at which the program steps it.
@@ -196,7 +198,7 @@ class Participant:
                 raise TypeError("invalid argument: the model is missing. Call Participant(model) or Participant(method, model)")
             model = method
             method = None
-        make = check_method(method, flag(different_data, "different_data") or epochs is not None)
+        make = check_method(method, settings, flag(different_data, "different_data") or epochs is not None)
         self._loop_options = Options.checked(given, is_of_framework=_framework is not None)
         data = DataPlace(self._loop_options.loaders if epochs is None else [], self._loop_options.vary_data)
         reshard(model)
