@@ -18,6 +18,7 @@ from typing import Any, Optional
 import torch
 
 from ._base import _precision
+from ._base._launcher import refusal
 from ._model import Mirror, local_part
 
 Pairs = Iterable[tuple[torch.Tensor, torch.Tensor]]
@@ -314,9 +315,9 @@ class Masters:
         if self.watch.in_a_row < _WARN_AFTER or self._warned:
             return
         self._warned = True
-        self._adopt_or_warn()
+        self._adopt_or_refuse()
 
-    def _adopt_or_warn(self) -> None:
+    def _adopt_or_refuse(self) -> None:
         candidates, self._candidates = self._candidates, None
         words = (
             "after each of the last two outer steps, the inner optimizer overwrote the average with the previous parameters, so that this peer "
@@ -329,13 +330,14 @@ class Masters:
                 f". Found {len(masters)} tensors that equal the parameters and were updated with them: averages are now written to these as well. "
                 "Pass them to the trainer as masters=[...] (see docs/reference/python-guide.md)"
             )
-        elif self.hooks or self.optimizers:
+            return warnings.warn(words, RuntimeWarning, stacklevel=5)
+        if self.hooks or self.optimizers:
             words += ", and the masters or hooks of this trainer have not prevented it. Check that they belong to this optimizer"
         else:
             words += ". Pass the masters to the trainer (masters=optimizer, or tensors), or a function that updates them (on_parameters_changed=)"
             if not self._searches:
                 words += ", or find_masters=True to search the process for them"
-        warnings.warn(words, RuntimeWarning, stacklevel=5)
+        raise refusal(RuntimeError(words))
 
     def _search(self) -> dict[str, list[torch.Tensor]]:
         """Finds the tensors of this process that round to each parameter's current values."""

@@ -6,7 +6,6 @@ import contextlib
 import datetime
 import hashlib
 import time
-import warnings
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -126,9 +125,9 @@ def _continue(group: dist.ProcessGroup, succession: Succession, deadline: float,
                 formed.name = succession.name
                 succession.mark("formed")
             if failure and store.check([f"{key}/differs"]):
-                warnings.warn(
+                raise dist.DistBackendError(
                     "pccl: the master of the process group was lost during a collective that succeeded at some survivors and failed at others, "
-                    "so they repeat different calls. Broadcast the step and the model from rank 0", RuntimeWarning, stacklevel=3,
+                    "so they would repeat different calls. The group works again: catch this error, and broadcast the step and the model from rank 0"
                 )
         return
 

@@ -1,5 +1,6 @@
 """`pccl-ctl save`, `pause` and `finish` wait for real trainers, and report the step or the peer that could not."""
 
+import contextlib
 import json
 import signal
 import subprocess
@@ -42,7 +43,8 @@ class Fleet:
         settings |= {} if method == "AutoDiLoCo" else {"sync_every": 4}
         with pccl.Communicator(self.master.address, name=name) as communicator:
             make = getattr(pccl.torch, method)
-            with pccl.torch.Participant(make, model, communicator=communicator, total_steps=50_000, **settings) as peer:
+            peer = pccl.torch.Participant(make, model, communicator=communicator, total_steps=50_000, **settings)
+            with contextlib.suppress(pccl.torch.Unfinished), peer:
                 while not peer.done and not self.over.wait(0.02):
                     model.weight.data += torch.rand(4, 4)
                     peer.step()
@@ -110,7 +112,8 @@ def test_directories_save_pause_and_finish(fleet, method):
 @pytest.mark.parametrize("action", ["save", "pause", "finish"])
 def test_last_save_answers_an_order_in_the_last_round(fleet, action):
     model = torch.nn.Linear(1, 1)
-    with pccl.torch.Participant(model, master=fleet.master.address, total_steps=1, checkpoint_dir=fleet.folder / "own") as peer:
+    settings = {"total_steps": 1, "sync_every": 100, "checkpoint_dir": fleet.folder / "own"}
+    with pccl.torch.Participant(model, master=fleet.master.address, **settings) as peer:
         peer.step()
         fleet.ctl(action, "--timeout", "0.2", exit_status=2)
     until(lambda: not fleet.status()["members"])
@@ -139,7 +142,7 @@ def test_end_without_checkpoints_outlasts_the_master(fleet, action, state):
     [step] = {end.result()[0] for end in fleet.ends.values()}
     assert state in text and f"at step {step}: 0 of 2" in text and text.count("the master cannot see") == 2
     until(lambda: f"{state} at step {step}" in fleet.status()["summary"])
-    with pccl.torch.Participant(torch.nn.Linear(4, 4), master=fleet.master.address):
+    with pccl.torch.Participant(torch.nn.Linear(4, 4), master=fleet.master.address, sync_every=100):
         pass  # a visitor
     until(lambda: not fleet.status()["members"])
     fleet.restart_master()

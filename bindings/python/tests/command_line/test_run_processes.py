@@ -86,7 +86,7 @@ def test_peer_of_a_script_leaves_when_all_get_sigterm(master, tmp_path):
     process = start(master, "sh", "-c", f"{sys.executable} {tmp_path}/peer.py; true", start_new_session=True)
     until(lambda: master.status()["world_size"] == 1)
     os.killpg(process.pid, signal.SIGTERM)
-    assert process.communicate(timeout=30)[0].split() == ["joined", "left"] and process.returncode == 0
+    assert process.communicate(timeout=30)[0].split() == ["joined", "left"] and process.returncode == 75
 
 
 def test_peer_of_a_script_leaves_when_pccl_run_is_killed(master, tmp_path):
@@ -104,7 +104,7 @@ def test_trainer_of_the_readme_ends_well_when_it_must_leave(master):
     _, errors = peers[0].communicate(timeout=60)
     peers[1].kill()
     peers[1].communicate()
-    assert peers[0].returncode == 0, errors
+    assert peers[0].returncode == 75, errors
 
 
 def test_list_of_processes_shows_no_join_string(master):

@@ -160,7 +160,7 @@ def test_master_outlives_the_program_while_others_need_it(launch, host, tmp_path
 
 
 def test_log_has_no_secret(launch, host):
-    launched = launch(host, "HF_TOKEN=hf_madeUp", "sleep", "60", PCCL_PRINT_JOIN_STRING=0)
+    launched = launch(host, "HF_TOKEN=hf_madeUp", "sleep", "60", PCCL_PRINT_JOIN_STRING="0")
     token = pathlib.Path(launched.find(r"""--token-file (\S+) HF_TOKEN="\${HF_TOKEN:\?}" sleep 60\n"""))
     assert token.stat().st_mode & 0o777 == 0o600 and "K1." not in launched.text() and "hf_madeUp" not in launched.text()
     with pccl.Communicator(token_file=str(token)) as peer:
@@ -263,7 +263,7 @@ def test_trainer_saves_on_a_signal_to_all_processes(kind, launch, join, tmp_path
     first = launch("--share", "--master", join, sys.executable, TRAINER, kind, "out")
     first.find("(?s)batch\n.*batch\n")
     terminate_all(first)
-    assert "\nexport" not in first.ends() and any(tmp_path.glob("a/**/whole.json"))
+    assert "\nexport" not in first.ends(75) and any(tmp_path.glob("a/**/whole.json"))
 
 
 WITH_LAUNCHER = """
@@ -521,4 +521,4 @@ def test_signal_to_the_group_reaches_the_handler_of_a_worker(launch, join, tmp_p
     assert first.find("waits with (.*)\n") == path
     for pid in (first.process.pid, psutil.Process(first.process.pid).children()[0].pid):  # the worker has a group of its own
         os.kill(pid, signal.SIGTERM)
-    assert "saved\n" in first.ends()
+    assert "saved\n" in first.ends(75)

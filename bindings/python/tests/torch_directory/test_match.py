@@ -175,7 +175,7 @@ def test_hashes_stand_in_for_the_facts_that_a_release_lacks(facts, name, taken):
     assert {kind for kind in KINDS if takes(kind, own, Training(facts | {groups.HASH: hashes}, "a"))} == set(taken)
 
 
-@pytest.mark.parametrize("change", [one for one in TABLE if "seed" not in one and "stamp" not in one])
+@pytest.mark.parametrize("change", [one for one in TABLE if not {"seed", "stamp", "edit"} & set(one.split())])
 def test_machines_agree_on_the_experiment_that_resumes(change):
     own, taken = TABLE[change]
     assert (experiment_of(own, OTHERS) == experiment_of(STORED, OTHERS)) == (UNFINISHED in taken) or "version" in change

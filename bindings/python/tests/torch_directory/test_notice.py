@@ -155,7 +155,8 @@ def test_model_alone_resumes_shared_epochs_at_its_samples(notice, master, tmp_pa
             notice(590, 600)
             await_notice(peer)
 
-    train(step)
+    with pytest.raises(pccl.torch.Unfinished):
+        train(step)
     notice.file.unlink()
     [whole] = [one for one in folders(tmp_path) if not manifest_of(one).get("is_brief")]
     (whole / "0-of-1.json").unlink()

@@ -40,7 +40,7 @@ def fleet(master, *scale_lr, **settings):
 
 
 def test_fleet_goes_as_far_as_one_machine(master, capfd):
-    (model, factors), *others = fleet(master, True, True, True)
+    (model, factors), *others = fleet(master, None, None, True)
     assert all(other == model for other, _ in others) and 2 < max(factors) <= 3.001 and factors[-1] < max(factors)
     assert 1 - model[0][0] > 0.9 * RATE * sum(0.999**step for step in range(300))
     assert "times the program's learning rate" in capfd.readouterr().err
@@ -49,14 +49,13 @@ def test_fleet_goes_as_far_as_one_machine(master, capfd):
 def test_lone_machine_has_the_same_bits(master, capfd):
     with MasterNode("127.0.0.1:0", daemon=True) as other:
         other.run()
-        assert train(master, scale_lr=True) == train(other.join_string)
+        assert train(master, scale_lr=True) == train(other.join_string, scale_lr=False)
     assert "scale_lr" not in capfd.readouterr().err
 
 
 def test_run_scales_only_if_all_ask_for_it(master, capfd):
     assert {one for _, factors in fleet(master, True, None, False, steps=120) for one in factors} == {1}
-    log = capfd.readouterr().err
-    assert log.count("Pass scale_lr=True") == 1 and "Give all peers scale_lr=True" in log
+    assert "Give all peers scale_lr=True" in capfd.readouterr().err
 
 
 def test_rising_loss_ends_the_factor(master):

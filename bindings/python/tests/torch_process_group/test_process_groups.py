@@ -279,7 +279,7 @@ def _lose_machine(rank: int, store: Any) -> None:
     kill_master()
     until(membership().why_cut_off)
     see_loss()
-    with pytest.warns(RuntimeWarning, match="repeat different calls"):
+    with pytest.raises(dist.DistBackendError, match="repeat different calls"):
         pccl.torch.reconfigure()
     assert total(rank) == 3
 

@@ -149,7 +149,7 @@ def test_search_finds_masters_and_warns(master, settings):
 
 def test_trainer_does_not_search_for_masters_by_default(master, monkeypatch):
     monkeypatch.setattr(_masters, "_all_tensors", lambda: pytest.fail("the process was searched"))
-    with pytest.warns(RuntimeWarning, match="trains alone.*find_masters=True"):
+    with pytest.raises(RuntimeError, match="trains alone.*find_masters=True"):
         distance(master, Mastered, lambda *_: None)
 
 
@@ -167,8 +167,8 @@ class Hidden(Mastered):
             self.parameters[0].copy_(self.row.reshape(self.parameters[0].shape))
 
 
-def test_unknown_masters_cause_a_warning_with_the_remedy(master):
-    with pytest.warns(RuntimeWarning, match="trains alone.*masters=optimizer.*on_parameters_changed"):
+def test_unknown_masters_cause_an_error_with_the_remedy(master):
+    with pytest.raises(RuntimeError, match="trains alone.*masters=optimizer.*on_parameters_changed"):
         distance(master, Hidden, lambda *_: None)
 
 

@@ -61,12 +61,12 @@ class Training:
     """A hash that identifies the `pccl-run` that has started the program."""
     start: int = 0
     """How many times the same `pccl-run` process had started the program before this start."""
-    job: str = ""
-    """A hash that identifies the job of Slurm, SkyPilot or Kubernetes across its restarts. It is empty outside such a job."""
     drawn: list[str] | None = None
     """The names of the facts that the program seems to generate anew at each start, such as a random seed.
 
     It is None if the autosave has not stored them."""
+    job: str = ""
+    """A hash that identifies the job of Slurm, SkyPilot or Kubernetes across its restarts. It is empty outside such a job."""
 
     def has_command_of(self, other: Training) -> bool:
         return self.command == other.command or self.recipe == other.recipe != ""

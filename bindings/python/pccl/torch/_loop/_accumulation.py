@@ -8,7 +8,6 @@ Guarantee: the number of batches changes only between two steps. The size of a b
 from __future__ import annotations
 
 import functools
-import warnings
 import weakref
 from typing import Any
 
@@ -170,13 +169,8 @@ class Accumulation:
         self.whole.end_step(was_divided=self.divisor > 1)
         if self.timer:
             self._role.report(StepReport(update_s=self.timer.end()))
-        if self._has_unread_size and self.size != self.stated:
-            self._has_unread_size = False
-            warnings.warn(
-                f"the gradient can have a wrong scale: this step had {self.size} batches instead of {self.stated}, "
-                "and the program has not read peer.accumulation. Divide each loss by that number",
-                stacklevel=6,
-            )
+        if self._has_unread_size:
+            self.keep("it has not read peer.accumulation, by which it must divide each loss")
 
     def close(self) -> None:
         if self.timer:
