@@ -72,6 +72,7 @@ VARIABLES = dict(
     PATH=Variable("", "`pccl-run` looks for the program in these folders."),
     WORLD_SIZE=Variable("1", "Above 1, the processes of a launcher share one autosave."),
     LOCAL_RANK=Variable("0", "Among a launcher's processes, only the first ends with the status of an unfinished run."),
+    SLURM_RESTART_COUNT=Variable("0", "Shows that Slurm has restarted the job that wrote an autosave."),
     PL_GLOBAL_SEED=Variable("", "Lightning's seed, which is one of the facts of its autosave."),
     NO_COLOR=Variable("", "If set, the tools print no colours."),
     METADATA_URL=Variable("the cloud's", "The metadata service that `pccl-run` asks for preemption notices."),

@@ -105,7 +105,7 @@ Status RunMembership::why_not_to_train() {
     if (is_same_experiment && !directory.repeats && claim.standing == Standing::fresh && !news.has_trainers &&
         last.rollback != Rollback::allowed && is_finished_for(claim, last.record)) {
         return run_has_ended(end_text(last.record, hooks_) +
-                             " with the same settings and data, and PCCL_OLD_RUN=ignore does not ask for a second model");
+                             " with the same command, settings and data (set PCCL_OLD_RUN=ignore to train a second model)");
     }
     const bool is_own = origin_ != Standing::member && is_restarted_in(collectives_.leave_file(), news, options_.name);
     const bool has_waited_for_it = intent_ == Intent::resumes && claim.standing == Standing::fresh &&

@@ -284,8 +284,11 @@ class Island(OfThisProcess):
     def meet_at_end(self) -> None:
         """Waits for the other processes before this one leaves: they may be in their last average."""
         if not self._closed:
-            with contextlib.suppress(IslandError):
-                self._meet()
+            self._await_others()
+
+    def _await_others(self) -> None:
+        with contextlib.suppress(IslandError):
+            self._meet()
 
     def leave(self) -> None:
         """Leaves the run. The processes may still work together, until `close`."""

@@ -248,7 +248,7 @@ class Trainer(OfThisProcess):
             status = self._role.finish(limit, averages)
             self._leave()
         if not self._is_in_block:
-            end_if_left(self._role)
+            end_if_left(self._role, self._island)
         return status
 
     def attach(self, optimizer: torch.optim.Optimizer) -> Any:
@@ -417,7 +417,7 @@ class Trainer(OfThisProcess):
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> None:
         self._end_block(kind)
         if kind is None:
-            end_if_left(self._role)
+            end_if_left(self._role, self._island)
 
     def _end_block(self, kind: type[BaseException] | None) -> None:
         if self._island is not None and kind is None and not self._has_left and self._leaves:

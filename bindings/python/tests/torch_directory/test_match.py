@@ -179,3 +179,9 @@ def test_hashes_stand_in_for_the_facts_that_a_release_lacks(facts, name, taken):
 def test_machines_agree_on_the_experiment_that_resumes(change):
     own, taken = TABLE[change]
     assert (experiment_of(own, OTHERS) == experiment_of(STORED, OTHERS)) == (UNFINISHED in taken) or "version" in change
+
+
+def test_next_program_of_a_job_is_no_restart():
+    stored = dataclasses.replace(STORED, job="77", **DRAWN)
+    starts = (changed(groups.ARGUMENT, "seed", "5234", launcher="", job="77", requeues=count, **DRAWN) for count in (0, 1))
+    assert [takes(ELSEWHERE, own, stored) for own in starts] == [False, True]

@@ -53,7 +53,9 @@ def fit(tmp_path, monkeypatch):
 
 
 def test_hyperparameters_and_numpy_need_no_pickle(fit):
-    assert [fit(), fit()] == [(4, 0.4), (0, 0.4)]
+    with torch.serialization.safe_globals([argparse.Namespace]):
+        assert [fit(), fit()] == [(4, 0.4), (0, 0.4)]
+        assert argparse.Namespace in torch.serialization.get_safe_globals(), "the program's own permission is gone"
 
 
 def test_state_that_needs_pickle_needs_the_setting(fit, monkeypatch):

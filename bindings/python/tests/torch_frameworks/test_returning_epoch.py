@@ -65,6 +65,8 @@ def own_loop(machine, **settings):
 
 def with_transformers(machine, **settings):
     class Hooks(transformers.TrainerCallback):
+        pccl_replay = False
+
         def on_epoch_begin(self, args, state, control, **_):
             machine.epoch = int(state.epoch)
 

@@ -86,7 +86,8 @@ def with_transformers(net, folder, accumulation, settings, ends_epochs=False):
     trainer = transformers.Trainer(net, arguments, train_dataset=ROWS, callbacks=callbacks)
     net.step = lambda: trainer.state.global_step
     trainer.train()
-    assert trainer.state.num_input_tokens_seen == pytest.approx(2 * 5 * len(ROWS), rel=0.02)
+    # The batches of others are counted in whole steps, so a machine's short last step in each epoch makes an error of one step.
+    assert trainer.state.num_input_tokens_seen == pytest.approx(2 * 5 * len(ROWS), abs=3 * 5 * BATCH * accumulation)
     return [seen]
 
 
@@ -201,3 +202,28 @@ def test_pruning_is_refused_before_the_first_step(master):
     trainer = lightning.Trainer(accelerator="cpu", max_epochs=1, logger=False, enable_checkpointing=False, callbacks=callbacks)
     with pytest.raises(ValueError, match="cannot follow ModelPruning"):
         trainer.fit(module, torch.utils.data.DataLoader(ROWS, BATCH))
+
+
+def with_scheduler_in_a_hook(number, master):
+    class Module(lightning.LightningModule):
+        def training_step(self, batch):
+            self.manual_backward(self.net(**batch)["loss"])
+            self.optimizers().step()
+
+        def on_train_batch_end(self, *_):
+            self.lr_schedulers().step()
+
+        def configure_optimizers(self):
+            optimizer = torch.optim.SGD(self.parameters(), 0.01)
+            return [optimizer], [torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, STEPS)]
+
+    (module := Module()).net = Net(0.005 + 0.01 * number)
+    module.automatic_optimization = False
+    own = pccl.torch.LightningCallback(master=master, min_peers=2, autosave=False)
+    trainer = lightning.Trainer(accelerator="cpu", max_epochs=2, logger=False, enable_checkpointing=False, callbacks=[own])
+    trainer.fit(module, torch.utils.data.DataLoader(ROWS, BATCH))
+    return module.lr_schedulers().last_epoch
+
+
+def test_scheduler_that_a_hook_steps_keeps_its_pace(master):
+    assert frameworks.in_processes(2, with_scheduler_in_a_hook, master) == pytest.approx([STEPS] * 2, abs=3)

@@ -57,3 +57,13 @@ def test_value_is_the_step_of_the_run():
     maker.count(1)
     assert maker.view(52) != step and maker.view(52) == maker.view(52)
     assert type(maker.view(20)) is int, "the run has gone back"
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_event_that_the_program_plans_from_a_step_happens(seed):
+    due, events = 20, []
+    for step in views(seed):
+        if due == step:
+            events.append(int(step))
+            due = step + 20
+    assert events[-1] > LENGTH - 26 and all(20 <= later - earlier <= 25 for earlier, later in itertools.pairwise(events))

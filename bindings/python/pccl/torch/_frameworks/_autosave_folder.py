@@ -41,6 +41,7 @@ from ._training import (
     LAUNCHED,
     OPTIMIZER,
     PROGRAM,
+    SOURCE,
     TRAINING,
     Facts,
     Training,
@@ -358,6 +359,13 @@ class AutosaveFolder:
         The run refuses a peer with another hash, unless that peer has loaded an autosave of this very run."""
         training = dataclasses.replace(self._training, facts=self._facts_to_store())
         return int(digest(experiment_of(training, self._other_arguments, has_own_data)), 16) + 1
+
+    def job_hash(self, has_own_data: bool) -> int:
+        """Returns a hash, never 0, of the experiment, the command and the source, and of this training's place in its program.
+
+        If a run with this hash has finished, a machine without an autosave is a late one of that run."""
+        program = self._training.recipe, sorted(self._training.facts.get(SOURCE, {}).items()), len(stages.folders)
+        return int(digest(self.experiment_hash(has_own_data), program), 16) + 1
 
     @property
     def repeats(self) -> bool:

@@ -43,6 +43,7 @@ class ClockSaves(Saves):
     ) -> None:
         super().__init__(loop, role, tally)
         self._experiment = autosave_folder.experiment_hash(has_own_data)
+        self._job = autosave_folder.job_hash(has_own_data)
         self._repeats = autosave_folder.repeats
         self._loaded_lineage = 0
         """The run id in the checkpoint that the program has loaded, whether that is an autosave or one of its own."""
@@ -72,7 +73,7 @@ class ClockSaves(Saves):
         facts = DirectoryFacts(
             lineage=self._role.run.record.lineage,
             data=self._experiment if is_saved else 0,
-            experiment=self._experiment,
+            experiment=self._job,
             repeats=self._repeats,
         )
         self._role.set_up(Setup(directory=facts))

@@ -271,7 +271,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
 
     def _on_new_loaders(self, trainer: Any, load_states: Callable[[], None]) -> None:
         if self.participant is None or not self.participant.in_run:
-            self._choose_sharing(private.loaders_of(trainer), trainer.max_steps >= 0, allows_sharing(trainer))
+            # The question about `max_steps` waits for the join, because Lightning's tuner sets that for its own trials.
+            self._choose_sharing(private.loaders_of(trainer), False, allows_sharing(trainer))
         loaders = [] if self._shares_epochs else private.loaders_of(trainer)
         orders = []
         if self.participant is not None and self.participant.in_run:

@@ -141,6 +141,20 @@ def open_autosave_folder(trainer: Any, name: str | None) -> AutosaveFolder:
     return autosave_folder
 
 
+def _named(trainer: Any, asked: str) -> str:
+    """Returns the path of the checkpoint that the user has named in `ckpt_path`, or an empty string.
+
+    Lightning has already replaced the words "last" and "hpc" by a path in one of the trainer's own folders. With such a file, the
+    program asks for its latest state."""
+
+    def resolved(path: str) -> str:
+        return path if "://" in path else os.path.realpath(path)
+
+    folders = [trainer.default_root_dir, *(getattr(one, "dirpath", None) for one in trainer.checkpoint_callbacks)]
+    is_own = resolved(os.path.dirname(asked)) in (resolved(str(one)) for one in folders if one)
+    return "" if not asked or (is_own and os.path.basename(asked).startswith(("last", "hpc_ckpt"))) else resolved(asked)
+
+
 def restore(
     trainer: Any,
     autosave_folder: AutosaveFolder,
@@ -152,14 +166,15 @@ def restore(
     """Chooses an autosave and loads it, unless the user has named another checkpoint.
 
     `load` is Lightning's own function. If no autosave fits, it is called with its original `arguments` and `named` arguments."""
-    asked = str((arguments[0] if arguments else named.get("checkpoint_path")) or "")
-    # Lightning has already replaced the words "last" and "hpc" by a path. With such a file, the program asks for the latest state.
-    is_latest = os.path.basename(asked).startswith(("last", "hpc_ckpt"))
-    autosave_folder.choose(previewed, "" if not asked or is_latest else asked if "://" in asked else os.path.realpath(asked))
+    autosave_folder.choose(previewed, _named(trainer, str((arguments[0] if arguments else named.get("checkpoint_path")) or "")))
     if not autosave_folder.checkpoint:
         return load(*arguments, **named)
     warnings.filterwarnings("ignore", "The dirpath has changed")
-    pickles.load(load, autosave_folder.checkpoint, arguments[1] if arguments[1:] else named.get("weights_only"))
+    try:
+        pickles.load(load, autosave_folder.checkpoint, arguments[1] if arguments[1:] else named.get("weights_only"))
+    except BaseException:
+        autosave_folder.has_loaded()
+        raise
     states = trainer._checkpoint_connector._loaded_checkpoint.get("callbacks", {})
     # A restart gets a new version folder from the logger, in which a ModelCheckpoint would forget its best model. So each one
     # that monitors a metric returns to its earlier folder, if that still exists.

@@ -9,7 +9,7 @@ import io
 import os
 import pathlib
 import pickle
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from typing import Any
 
@@ -31,7 +31,9 @@ def _allowing_plain_data() -> AbstractContextManager[None]:
     numpy = importlib.import_module("numpy")
     numbers = [type(numpy.dtype(code)) for code in "?bBhHiIlLefd"]
     makers = [numpy.float64(0).__reduce__()[0], numpy.zeros(0).__reduce__()[0], numpy.ndarray, numpy.dtype]
-    return torch.serialization.safe_globals([argparse.Namespace, type(pathlib.Path()), *numbers, *makers])
+    plain = {argparse.Namespace, type(pathlib.Path()), *numbers, *makers}
+    # PyTorch forbids each listed class at the end of the block, even one that the program has allowed itself.
+    return torch.serialization.safe_globals(list(plain.difference(torch.serialization.get_safe_globals())))
 
 
 def _unsafe_classes(value: Any) -> list[str]:
@@ -41,11 +43,19 @@ def _unsafe_classes(value: Any) -> list[str]:
         return sorted(torch.serialization.get_unsafe_globals_in_checkpoint(saved))
 
 
-def check(trainer: Any, own: Any) -> None:
-    """Raises if the state of a callback other than `own`, of a scheduler or of the data module would need pickle."""
+def _states(trainer: Any, own: Any) -> Iterator[tuple[Any, Any]]:
     schedulers = [config.scheduler for config in trainer.lr_scheduler_configs]
-    for owner in () if _is_pickle_allowed() else (*trainer.callbacks, *schedulers, trainer.datamodule):
-        if owner is not None and owner is not own and (classes := _unsafe_classes(owner.state_dict())):
+    for owner in (*trainer.callbacks, *schedulers, trainer.datamodule):
+        if owner is not None and owner is not own:
+            yield owner, owner.state_dict()
+    for optimizer in trainer.optimizers:
+        yield optimizer, [group | {"params": None} for group in optimizer.param_groups]
+
+
+def check(trainer: Any, own: Any) -> None:
+    """Raises if an optimizer, a scheduler, the data module or a callback other than `own` has a state that would need pickle."""
+    for owner, state in () if _is_pickle_allowed() else _states(trainer, own):
+        if classes := _unsafe_classes(state):
             raise refusal(
                 TypeError(
                     f"the state of {type(owner).__name__} has {classes[0]}, so loading an autosave could run code from its folder. "

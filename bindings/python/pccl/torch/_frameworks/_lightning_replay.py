@@ -100,7 +100,9 @@ class BatchHooks:
             with private.allowing_logs(module, hook):
                 getattr(owner, hook)(*(() if owner is module else (trainer, module)), *arguments)
 
-        try:
+        with contextlib.ExitStack() as replay:
+            replay.callback(private.set_global_step, trainer, present)
+            # PCCL has measured how often the program steps these schedulers, and has advanced them for the skipped steps.
+            for config in () if module.automatic_optimization else trainer.lr_scheduler_configs:
+                replay.enter_context(replaced(config.scheduler, "step", _do_nothing))
             self._replayer.replay(calls[:count], self._owners() if count > 0 else [], make)
-        finally:
-            private.set_global_step(trainer, present)

@@ -136,5 +136,6 @@ def describe(directory: str, facts: Facts, is_unseeded: bool = False) -> Trainin
         launcher=digest(file) if (file := _runner.leave_file()) else "",
         start=_runner.earlier_starts(),
         job=_job(),
+        requeues=int(os.environ.get("SLURM_RESTART_COUNT") or 0),
         drawn=_drawn_in(facts) + [CONTENT] * is_unseeded,
     )

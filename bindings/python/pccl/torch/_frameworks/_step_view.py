@@ -55,22 +55,28 @@ class _Remainder(_Covering):
 class _Step(_Covering):
     _own: int
     """The value that the step would have if this peer had skipped none."""
+    _turn: int
+    """The number of the batch in which the program has got this step, or the one from which it has computed it."""
 
-    def __new__(cls, step: int, first: int, own: int) -> _Step:
+    def __new__(cls, step: int, first: int, own: int, turn: int) -> _Step:
         made = super().__new__(cls, step)
         made._numbers = range(first, step + 1)
         made._own = own
+        made._turn = turn
         return made
 
     def _covers(self, number: int) -> bool:
         return number in self._numbers
 
     def __eq__(self, other: Any) -> Any:
-        # A program can compare the step with one that it has stored, to notice that a new step has begun.
-        return int(self) == int(other) if isinstance(other, _Step) else super().__eq__(other)
+        if not isinstance(other, _Step):
+            return super().__eq__(other)
+        # A program can store a step, to notice that a new one has begun or to compute when its next event is due.
+        present, stored = (self, other) if self._turn >= other._turn else (other, self)
+        return int(present) == int(stored) or (present._turn > stored._turn and present._covers(int(stored)))
 
     def __ne__(self, other: Any) -> Any:
-        return int(self) != int(other) if isinstance(other, _Step) else super().__ne__(other)
+        return not self == other if isinstance(other, _Step) else super().__ne__(other)
 
     def __hash__(self) -> int:
         return hash(int(self))
@@ -78,7 +84,7 @@ class _Step(_Covering):
     def __add__(self, other: Any) -> Any:
         if type(other) is not int:
             return int(self) + other
-        return _Step(int(self) + other, self._numbers.start + other, self._own + other)
+        return _Step(int(self) + other, self._numbers.start + other, self._own + other, self._turn)
 
     def __radd__(self, other: Any) -> Any:
         return self + other if type(other) is int else other + int(self)
@@ -99,6 +105,7 @@ class StepViews:
         self._shown: int | None = None
         self._first_unseen = 0
         self._own = 0
+        self._turn = 0
 
     def view(self, step: int) -> int:
         """Returns the value that stands for `step` in this batch. It is a plain `int` until this peer skips a step."""
@@ -107,7 +114,8 @@ class StepViews:
             self._first_unseen = step
             self._own = step
         self._shown = step
-        return step if step == self._first_unseen == self._own else _Step(step, self._first_unseen, self._own)
+        self._turn += 1
+        return step if step == self._first_unseen == self._own else _Step(step, self._first_unseen, self._own, self._turn)
 
     def count(self, updates: int) -> None:
         """Notes that the program's own work has raised the step by `updates`, which is 0 while it accumulates gradients."""

@@ -67,6 +67,8 @@ class Training:
     It is None if the autosave has not stored them."""
     job: str = ""
     """A hash that identifies the job of Slurm, SkyPilot or Kubernetes across its restarts. It is empty outside such a job."""
+    requeues: int = 0
+    """How many times Slurm had restarted that job before this start."""
 
     def has_command_of(self, other: Training) -> bool:
         return self.command == other.command or self.recipe == other.recipe != ""
@@ -84,7 +86,9 @@ class Training:
         return self.launcher == other.launcher != "" or self.job == other.job != ""
 
     def is_restart_of(self, other: Training) -> bool:
-        return self.start > other.start if self.launcher == other.launcher != "" else self.has_job_of(other)
+        """Returns whether this start repeats the other. A job can also run its program several times on purpose."""
+        is_requeued = self.job == other.job != "" and self.requeues > other.requeues
+        return is_requeued or (self.launcher == other.launcher != "" and self.start > other.start)
 
     def has_index_of(self, other: Training) -> bool:
         return self.array_index is None or other.array_index is None or self.array_index == other.array_index

@@ -139,7 +139,7 @@ class Feed(Follower):
         self._replay(self._hooks.reach(state.global_step), args, state, control)
 
     def _batches_of_step(self, args: Any) -> tuple[int, float]:
-        return self._size, self._size * (self._divisor - 1)
+        return self._size, args.gradient_accumulation_steps - self._size if self._divisor > 1 else 0
 
     def synchronize(self) -> None:
         """Synchronizes the model with the run before an evaluation.

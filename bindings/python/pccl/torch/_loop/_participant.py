@@ -498,7 +498,7 @@ class Participant:
         instead, so that the program can save first. Without such a block, `keep_state` leaves that exit to the program."""
         self._finish(keep_state, early_stop)
         if self._ends_program and not keep_state:
-            end_if_left(self._role)
+            end_if_left(self._role, self.method._island)
 
     def _finish(self, keep_state: bool = False, early_stop: bool = False) -> None:
         if not self.in_run:
@@ -525,7 +525,7 @@ class Participant:
             self._loop.report(Event.UPDATE)
         if kind is None:
             self.finish()
-            end_if_left(self._role)
+            end_if_left(self._role, self.method._island)
             return
         with ignoring_dead_workers():
             self.leave()

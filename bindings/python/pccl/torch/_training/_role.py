@@ -22,7 +22,7 @@ from ..._pccl import Setup, StepReport
 from ..._serving import _tell
 from ..._tensors import view
 from .._base._unfinished import end_without_export
-from .._island import IslandError
+from .._island import Island, IslandError
 from .._layouts._choice import choose_cut
 from .._layouts._cut import Cut
 from .._layouts._holders import Holders
@@ -499,7 +499,12 @@ def can_continue(role: Role) -> bool:
     return role.run.outcome.model == "open"
 
 
-def end_if_left(role: Role) -> None:
-    """Raises `Unfinished` if this peer has left its run without the final model."""
+def end_if_left(role: Role, island: Island | None = None) -> None:
+    """Raises `Unfinished` if this peer has left its run without the final model.
+
+    It first waits for the other processes of `island`, which can still be saving, because a launcher ends all of them when the
+    first one fails."""
     if role.status.left and not role.status.run_finished:
+        if island is not None:
+            island._await_others()
         end_without_export(can_continue(role))
