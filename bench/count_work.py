@@ -6,6 +6,7 @@ All calls of a kind are open at one peer before the other one answers the first.
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import time
 from collections.abc import Callable, Iterator
@@ -154,18 +155,18 @@ class Count(NamedTuple):
 
 
 COUNTS = {
-    "c-receives": Count(in_c, lambda *call: c_messages(*call, first_rank=0, tags=1), 100_000),
-    "c-sends": Count(in_c, lambda *call: c_messages(*call, first_rank=1, tags=1), 100_000),
-    "c-sends-with-own-tags": Count(in_c, lambda *call: c_messages(*call, first_rank=1, tags=2**32), 100_000),
+    "c-receives": Count(in_c, functools.partial(c_messages, first_rank=0, tags=1), 100_000),
+    "c-sends": Count(in_c, functools.partial(c_messages, first_rank=1, tags=1), 100_000),
+    "c-sends-with-own-tags": Count(in_c, functools.partial(c_messages, first_rank=1, tags=2**32), 100_000),
     "c-posts": Count(in_c, c_posts, 100_000),
     "c-operations": Count(in_c, c_operations, 65536),
-    "python-sends": Count(in_python, lambda *call: messages(*call, is_post=False), 100_000),
-    "python-posts": Count(in_python, lambda *call: messages(*call, is_post=True), 100_000),
+    "python-sends": Count(in_python, functools.partial(messages, is_post=False), 100_000),
+    "python-posts": Count(in_python, functools.partial(messages, is_post=True), 100_000),
     "python-operations": Count(in_python, operations, 65536),
     "python-tensors": Count(in_python, tensors, 65536),
     "python-tags": Count(in_python, tags, 262144),
-    "backend-receives": Count(in_backend, lambda *call: torch_messages(*call, first_rank=0), 100_000),
-    "backend-polled-receives": Count(in_backend, lambda *call: torch_messages(*call, first_rank=0, polls=True), 100_000),
-    "backend-sends": Count(in_backend, lambda *call: torch_messages(*call, first_rank=1), 100_000),
+    "backend-receives": Count(in_backend, functools.partial(torch_messages, first_rank=0), 100_000),
+    "backend-polled-receives": Count(in_backend, functools.partial(torch_messages, first_rank=0, polls=True), 100_000),
+    "backend-sends": Count(in_backend, functools.partial(torch_messages, first_rank=1), 100_000),
     "backend-operations": Count(in_backend, torch_operations, 60_000),
 }

@@ -80,7 +80,10 @@ def with_transformers(master, folder, resumes):
         def on_step_end(self, args, state, control, **_):
             control.should_save = not resumes and state.global_step == SAVED_STEP
 
-    net, callback = Net(), pccl.torch.TransformersCallback(pccl.torch.AutoDiLoCo, share_epochs=True, autosave=False, master=master.join_string)
+    net, callback = (
+        Net(),
+        pccl.torch.TransformersCallback(pccl.torch.AutoDiLoCo, share_epochs=True, autosave=False, master=master.join_string),
+    )
     arguments = transformers.TrainingArguments(
         folder, num_train_epochs=EPOCHS, per_device_train_batch_size=BATCH, use_cpu=True, report_to=[], disable_tqdm=True
     )
@@ -103,7 +106,10 @@ def with_lightning(master, folder, resumes):
                 trainer.save_checkpoint(folder / "state.ckpt")
 
     (module := Module()).net = Net()
-    callbacks = [pccl.torch.LightningCallback(pccl.torch.AutoDiLoCo, share_epochs=True, autosave=False, master=master.join_string), Saver()]
+    callbacks = [
+        pccl.torch.LightningCallback(pccl.torch.AutoDiLoCo, share_epochs=True, autosave=False, master=master.join_string),
+        Saver(),
+    ]
     trainer = lightning.Trainer(
         accelerator="cpu", max_epochs=EPOCHS, callbacks=callbacks, logger=False, enable_progress_bar=False,
         enable_model_summary=False,

@@ -146,7 +146,8 @@ class Child:
         popen = dict(stdin=subprocess.DEVNULL, stdout=self._log, stderr=self._log, text=True, start_new_session=True) | popen
         if not lab:
             # The scripts read the join strings of their masters from the output.
-            popen["env"] = {"PCCL_PRINT_JOIN_STRING": "1", **(os.environ if popen.get("env") is None else popen["env"])}
+            variables: Any = os.environ if popen.get("env") is None else popen["env"]
+            popen["env"] = {"PCCL_PRINT_JOIN_STRING": "1", **variables}
         self.process = _in_lasting_thread(lambda: lab.start(host, words, **popen) if lab else _start_here(words, **popen))
 
     def __enter__(self: _Self) -> _Self:

@@ -41,8 +41,12 @@ VARIABLES = dict(
     PCCL_IO_THREADS=Variable("`auto`", "Worker threads for large calls, at most 64. 1: none.", "io_threads"),
     PCCL_FIXED_ORDER=Variable("0", "1: measured rates never change the order of sums.", "fixed_order"),
     PCCL_SHARE=Variable("", "The folder with the settings and notes of `pccl-run --share`, which sets the variable."),
-    PCCL_OLD_RUN=Variable("", "`load` or `ignore`: what to do with [an autosave in doubt](callbacks.md#which-autosave-a-program-loads)."),
-    PCCL_JOB_ID=Variable("that of SkyPilot or Slurm", "Identifies a job across its restarts, so that it loads its own finished autosave."),
+    PCCL_OLD_RUN=Variable(
+        "", "`load` or `ignore`: what to do with [an autosave in doubt](callbacks.md#which-autosave-a-program-loads)."
+    ),
+    PCCL_JOB_ID=Variable(
+        "that of SkyPilot or Slurm", "Identifies a job across its restarts, so that it loads its own finished autosave."
+    ),
     PCCL_LEAVE_FILE=Variable("", "The peer is asked to leave once this file exists. `pccl-run` sets the variable."),
     PCCL_LOG_LEVEL=Variable(
         "`WARN`; master: `INFO`; status tools: `ERROR`", "`DEBUG`, `INFO`, `WARN`, `ERROR`, `FATAL` or `OFF`."

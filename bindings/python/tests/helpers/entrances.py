@@ -123,7 +123,10 @@ class WithTransformers(Entrance):
             self.folder, max_steps=STEPS, per_device_train_batch_size=4, save_steps=SAVED_AT, use_cpu=True, report_to=[],
             disable_tqdm=True,
         )  # fmt: skip
-        callbacks = [watch, pccl.torch.TransformersCallback(master=self.master, share_epochs=False, autosave=False, **self.settings)]
+        callbacks = [
+            watch,
+            pccl.torch.TransformersCallback(master=self.master, share_epochs=False, autosave=False, **self.settings),
+        ]
         trainer = transformers.Trainer(
             self.net, arguments, train_dataset=self.rows, optimizers=(self.optimizer, self.scheduler), callbacks=callbacks
         )

@@ -357,7 +357,12 @@ def test_facts_have_no_secret_and_nothing_of_one_process():
 
 @pytest.mark.parametrize(
     "setting",
-    [{"wandb_key": "madeUp"}, {"aws": {"session_token": "madeUp"}}, {"store": "sftp://me:madeUp@host/a"}, {"a": "hf_" + "madeUp" * 4}],
+    [
+        {"wandb_key": "madeUp"},
+        {"aws": {"session_token": "madeUp"}},
+        {"store": "sftp://me:madeUp@host/a"},
+        {"a": "hf_" + "madeUp" * 4},
+    ],
 )
 def test_secret_is_hashed_and_equals_its_stored_text(setting):
     ((name, hashed),) = flat(setting).items()

@@ -45,7 +45,9 @@ def fit(tmp_path, monkeypatch):
             master.run()
             own = pccl.torch.LightningCallback(master=master.join_string, share_epochs=True, autosave=True)
             quiet = dict.fromkeys(("logger", "enable_checkpointing", "enable_progress_bar"), False)
-            trainer = lightning.Trainer(accelerator="cpu", max_epochs=1, default_root_dir=tmp_path, callbacks=[own, *callbacks], **quiet)
+            trainer = lightning.Trainer(
+                accelerator="cpu", max_epochs=1, default_root_dir=tmp_path, callbacks=[own, *callbacks], **quiet
+            )
             trainer.fit(module := Module(), torch.utils.data.DataLoader(range(4)))
         return module.batches, round(module.weight.item(), 3)
 

@@ -138,7 +138,9 @@ def test_hooks_of_each_machine_see_every_step_once(master, tmp_path, program, ac
         assert 0 < batches < STEPS
         if accumulation == 1:
             # An event after a machine's last batch, or a second one within a long jump, has no step in which to happen.
-            assert (events["switches"], events["odd"]) == (1, batches // 2) and STEPS // 20 - 3 <= events["intervals"] <= STEPS // 20
+            assert (events["switches"], events["odd"]) == (1, batches // 2) and STEPS // 20 - 3 <= events[
+                "intervals"
+            ] <= STEPS // 20
         for seen in lists:
             assert [call.is_end for call in seen] == [False, True] * (len(seen) // 2)
             if program is with_transformers or accumulation == 1:
@@ -198,7 +200,10 @@ def test_pruning_is_refused_before_the_first_step(master):
             return torch.optim.SGD(self.parameters(), 0.01)
 
     (module := Module()).net = Net(0)
-    callbacks = [lightning.pytorch.callbacks.ModelPruning("l1_unstructured"), pccl.torch.LightningCallback(master=master, autosave=False)]
+    callbacks = [
+        lightning.pytorch.callbacks.ModelPruning("l1_unstructured"),
+        pccl.torch.LightningCallback(master=master, autosave=False),
+    ]
     trainer = lightning.Trainer(accelerator="cpu", max_epochs=1, logger=False, enable_checkpointing=False, callbacks=callbacks)
     with pytest.raises(ValueError, match="cannot follow ModelPruning"):
         trainer.fit(module, torch.utils.data.DataLoader(ROWS, BATCH))

@@ -147,7 +147,8 @@ def with_lightning(net, folder, **settings):
     (module := Module()).net = net
     trainer = lightning.Trainer(
         accelerator="cpu", max_epochs=EPOCHS, accumulate_grad_batches=BATCHES, num_sanity_val_steps=0, logger=False,
-        callbacks=[pccl.torch.LightningCallback(share_epochs=True, autosave=False, **settings)], val_check_interval=2 * BATCHES + 1,
+        callbacks=[pccl.torch.LightningCallback(share_epochs=True, autosave=False, **settings)],
+        val_check_interval=2 * BATCHES + 1,
         enable_checkpointing=False, enable_progress_bar=False, enable_model_summary=False, gradient_clip_val=2,
     )  # fmt: skip
     trainer.fit(module, data.DataLoader(ROWS, BATCH), data.DataLoader(ROWS[:1]))

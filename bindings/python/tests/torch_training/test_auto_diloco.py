@@ -185,7 +185,10 @@ class Plateau(lightning.LightningModule):
 
 def with_lightning(number, master, folder, by_epoch):
     module, folder = Plateau(0.06 * number), folder / str(number)
-    callbacks = [EarlyStopping("held", patience=2), pccl.torch.LightningCallback(share_epochs=False, autosave=False, master=master, min_peers=2)]
+    callbacks = [
+        EarlyStopping("held", patience=2),
+        pccl.torch.LightningCallback(share_epochs=False, autosave=False, master=master, min_peers=2),
+    ]
     callbacks.append(ModelCheckpoint(folder, every_n_train_steps=13, save_top_k=-1))
     trainer = lightning.Trainer(
         accelerator="cpu", logger=False, enable_progress_bar=False, max_epochs=9, num_sanity_val_steps=0, callbacks=callbacks,

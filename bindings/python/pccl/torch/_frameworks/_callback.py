@@ -89,8 +89,8 @@ class Callback:
         if self._shares_epochs and has_max_steps:
             raise _launcher.refusal(
                 ValueError(
-                    "invalid argument: max_steps can count the work of all machines or of each one. Pass share_epochs=True if the "
-                    "machines should divide these steps, or share_epochs=False if each should make them all"
+                    "invalid argument: max_steps can count the work of all machines or of each one. Pass share_epochs=True if "
+                    "the machines should divide these steps, or share_epochs=False if each should make them all"
                 )
             )
 

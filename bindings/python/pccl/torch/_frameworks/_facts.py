@@ -36,7 +36,9 @@ _SET_BY_PROGRAMS = "PL_GLOBAL_SEED", "PYTHONHASHSEED"
 """The environment variables into which a program writes its random seed. Their values do not come from the user."""
 _SECRET = re.compile(r"(?i)(hub|auth|access|api|hf)_?(token|key)|secret|password|^token$")
 """Matches the names of settings whose values are secret, whatever their type is."""
-_HAS_SECRET_TEXT = re.compile(r"(?i)key|token|credential|passw|passphrase|pwd|auth|cookie|bearer|signature|webhook|dsn|connection")
+_HAS_SECRET_TEXT = re.compile(
+    r"(?i)key|token|credential|passw|passphrase|pwd|auth|cookie|bearer|signature|webhook|dsn|connection"
+)
 """Matches the names of settings in which a text can be a secret."""
 _SECRET_TEXT = re.compile(r"://[^/]*@|://.*\?|pccl://|PRIVATE KEY|\b(hf_|sk-|gh[ps]_|xox.-|AKIA|ASIA|eyJ)[\w-]{16}")
 """Matches a URL with a user or a query, a join string, a private key, and the tokens of common services."""

@@ -42,7 +42,9 @@ class SharedAverages:
 
     def _by_name(self) -> dict[str, torch.Tensor]:
         states = enumerate(model.state_dict() for model in self._models)
-        return {f"average {number}.{name}": one for number, state in states for name, one in state.items() if torch.is_tensor(one)}
+        return {
+            f"average {number}.{name}": one for number, state in states for name, one in state.items() if torch.is_tensor(one)
+        }
 
     def _tensors(self) -> list[torch.Tensor]:
         return list(map(local_part, self._by_name().values()))

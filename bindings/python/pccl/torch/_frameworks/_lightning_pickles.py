@@ -31,7 +31,7 @@ def _allowing_plain_data() -> AbstractContextManager[None]:
     numpy = importlib.import_module("numpy")
     numbers = [type(numpy.dtype(code)) for code in "?bBhHiIlLefd"]
     makers = [numpy.float64(0).__reduce__()[0], numpy.zeros(0).__reduce__()[0], numpy.ndarray, numpy.dtype]
-    plain = {argparse.Namespace, type(pathlib.Path()), *numbers, *makers}
+    plain: set[Any] = {argparse.Namespace, type(pathlib.Path()), *numbers, *makers}
     # PyTorch forbids each listed class at the end of the block, even one that the program has allowed itself.
     return torch.serialization.safe_globals(list(plain.difference(torch.serialization.get_safe_globals())))
 
@@ -58,8 +58,8 @@ def check(trainer: Any, own: Any) -> None:
         if classes := _unsafe_classes(state):
             raise refusal(
                 TypeError(
-                    f"the state of {type(owner).__name__} has {classes[0]}, so loading an autosave could run code from its folder. "
-                    f"Use plain values, or pass that class to torch.serialization.add_safe_globals. {_ADVICE}"
+                    f"the state of {type(owner).__name__} has {classes[0]}, so loading an autosave could run code from its "
+                    f"folder. Use plain values, or pass that class to torch.serialization.add_safe_globals. {_ADVICE}"
                 )
             )
 

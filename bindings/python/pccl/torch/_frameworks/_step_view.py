@@ -1,4 +1,4 @@
-"""Gives code that cannot be replayed, such as `training_step`, a `global_step` whose tests cover the steps that this peer skipped.
+"""Gives code that cannot be replayed, such as `training_step`, a `global_step` whose tests cover the skipped steps.
 
 The number itself is the run's step. Only its tests for equality differ from those of an `int`."""
 
