@@ -3,7 +3,6 @@
 import itertools
 import os
 import time
-import warnings
 
 import lightning
 import pccl.torch
@@ -96,15 +95,15 @@ def test_late_machine_stops_with_the_run_and_has_its_best_model(master, tmp_path
 
 def without_room(number, master, folders, late):
     _transformers_best.MOST_ATTACHED = 1
-    with warnings.catch_warnings(record=True) as shown:
-        warnings.simplefilter("always")
-        _, weight = member_or_late(number, with_transformers, master, folders, late, 3 * 16 + 2)
-    return round(weight), any("lacks the run's best model" in str(one.message) for one in shown)
+    try:
+        return round(member_or_late(number, with_transformers, master, folders, late, 3 * 16 + 2)[1])
+    except RuntimeError as error:
+        return "refuses" if "lacks the run's best model" in str(error) else str(error)
 
 
-@pytest.mark.parametrize(("folder", "late"), [pytest.param("a", (2, False), marks=pytest.mark.slow), ("b", (4, True))])
-def test_machine_without_the_best_weights_finds_them_or_warns(master, tmp_path, folder, late):
-    assert in_processes(2, without_room, master, [tmp_path / "a", tmp_path / folder], processes().Event()) == [(2, False), late]
+@pytest.mark.parametrize(("folder", "late"), [pytest.param("a", 2, marks=pytest.mark.slow), ("b", "refuses")])
+def test_machine_without_the_best_weights_finds_them_or_exports_nothing(master, tmp_path, folder, late):
+    assert in_processes(2, without_room, master, [tmp_path / "a", tmp_path / folder], processes().Event()) == [2, late]
 
 
 def test_other_validation_data_are_seen():

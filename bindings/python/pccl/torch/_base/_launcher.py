@@ -47,6 +47,11 @@ def ended_epoch_early(how: str) -> ValueError:
     )
 
 
+def lacks_best_model(which: str) -> RuntimeError:
+    advice = "Use the export of a peer that has been in the run from its start"
+    return refusal(RuntimeError(f"this peer must not export: it lacks the run's best model, {which}. {advice}"))
+
+
 def of_sharing[E: Exception](error: E) -> E:
     """Marks and returns an error that occurs only because the peers share their epochs, so that its report can suggest
     share_epochs=false."""

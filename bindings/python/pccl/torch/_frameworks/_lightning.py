@@ -16,7 +16,7 @@ from typing import Any
 
 from ..._closing import keywords_of
 from ..._serving import _tell
-from .._base._launcher import refusal
+from .._base._launcher import lacks_best_model, refusal
 from .._base._termination import is_under_runner, leave_on_signal
 from .._loop._data_order import DataOrder, is_plain, restores_place
 from .._state import _state_bytes
@@ -304,8 +304,10 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
 
     def _before_end(self, trainer: Any, end: Callable[[], None]) -> None:
         self._finish(trainer)
-        if self._run_best:
-            self._run_best.warn_of_lack()
+        if self._run_best and (lack := self._run_best.lack()):
+            # This can be the only peer that has the last model.
+            self._save_if_due("final")
+            raise lacks_best_model(lack)
         end()
 
     def _finish(self, trainer: Any) -> None:

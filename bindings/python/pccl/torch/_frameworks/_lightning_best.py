@@ -7,7 +7,6 @@ import importlib
 import io
 import os
 import pickle
-import warnings
 from typing import Any
 
 import torch
@@ -106,11 +105,8 @@ class Best:
         saver.best_model_score = scores[path]
         saver.kth_value = scores[kept[-1]]
 
-    def warn_of_lack(self) -> None:
-        """Warns at the end of the training if the run has a better model than the best one that this peer has."""
-        for key, score in self._still_lacking().items():
-            warnings.warn(
-                f"this peer lacks the run's best model, whose {self._savers[key].monitor} is {score:.4g}: it is too large, in "
-                "shards, or has other objects than tensors. Export the best checkpoint of a peer that was there from the start",
-                stacklevel=2,
-            )
+    def lack(self) -> str:
+        """Describes the run's best model if it is better than the best one that this peer has. Otherwise the result is empty."""
+        why = "it is too large, in shards, or has other objects than tensors"
+        lacks = (f"whose {self._savers[key].monitor} is {score:.4g}: {why}" for key, score in self._still_lacking().items())
+        return next(lacks, "")

@@ -22,6 +22,7 @@ from typing import Any
 
 import torch
 
+from .._base._launcher import lacks_best_model
 from .._base._unfinished import Unfinished
 from .._loop._data_order import length_of
 from .._training._record import StopCause
@@ -273,11 +274,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         if "train_runtime" in logs:
             self._finish(trainer.control)
             if self._run_best and (metric := self._run_best.lacked_metric) is not None:
-                warnings.warn(
-                    f"this peer lacks the run's best model, whose metric is {metric:.4g}: it was too large to "
-                    "send, or in shards. Export the model of a peer that has been in the run from its start",
-                    stacklevel=2,
-                )
+                raise lacks_best_model(f"whose metric is {metric:.4g}: it was too large to send, or in shards")
         if "train_loss" in logs and private.divides_by_all_steps(self._trainer):
             step = self._trainer.state.global_step
             logs["train_loss"] *= step / max(1, step - self._run_follower.missed)

@@ -18,6 +18,7 @@ import torch
 
 from ..._arguments import shown
 from ..._serving import _tell
+from .._base._launcher import refusal
 from .._base._torch_private import offset_of_shard
 from .._model import Model, local_part
 from .._state._encoding import Aside, decode, drop_unsaved, encode, refuse_unsent
@@ -176,7 +177,7 @@ class Registered:
         return [tree, {path: [encode(one), _offset(tensors[path])] for path, one in small.items()}] if fits else []
 
     def take(self, offered: dict[str, Any], is_needed: bool) -> None:
-        """Loads the shared objects from `offered`, a member's result of `offer`. With `is_needed`, it warns if one is missing."""
+        """Loads the shared objects from `offered`, a member's result of `offer`. With `is_needed`, none may be missing."""
         for name in sorted(self.shared & offered.keys()):
             tree, small = offered[name]
             _, own = _split(name, self.things[name])
@@ -191,11 +192,8 @@ class Registered:
             carried = {path: local_part(one.tensor) for path, one in self._role.model.carried.items()}
             self._decode(name, tree, (carried | parts).__getitem__)
         if is_needed and (missing := self.shared - offered.keys()):
-            warnings.warn(
-                f"this peer keeps its own {min(missing)}: no member has sent it. Share it at all peers, and "
-                "create its large tensors before that call",
-                stacklevel=5,
-            )
+            advice = "Share it at all peers, and create its large tensors before that call"
+            raise refusal(ValueError(f"this peer cannot join: no member has sent the shared {min(missing)}. {advice}"))
 
     def warn_of_risks(self, shares_epochs: bool) -> None:
         """Warns of registered objects that can be lost or can lag, once the run has several members.
