@@ -160,7 +160,7 @@ def test_master_outlives_the_program_while_others_need_it(launch, host, tmp_path
 
 
 def test_log_has_no_secret(launch, host):
-    launched = launch(host, "HF_TOKEN=hf_madeUp", "sleep", "60", PCCL_PRINT_JOIN_STRING="0")
+    launched = launch(host, "--grace", "1s", "HF_TOKEN=hf_madeUp", "sleep", "60", PCCL_PRINT_JOIN_STRING="0")
     token = pathlib.Path(launched.find(r"""--token-file (\S+) HF_TOKEN="\${HF_TOKEN:\?}" sleep 60\n"""))
     assert token.stat().st_mode & 0o777 == 0o600 and "K1." not in launched.text() and "hf_madeUp" not in launched.text()
     with pccl.Communicator(token_file=str(token)) as peer:
@@ -330,8 +330,9 @@ if sys.argv[1] == "adapter" and out == "out":
 @pytest.mark.slow
 @pytest.mark.parametrize("takes", ["weights", "adapter", "flag"])
 def test_script_that_uses_its_last_checkpoint_trains_nothing_twice(takes, launch, join):
-    def start(rate, out="out"):
-        return launch("--share", "--master", join, sys.executable, "-c", WITH_LAST_CHECKPOINT, takes, RATE=rate, OUT=out)
+    def start(rate, out="out", answer="load"):
+        command = sys.executable, "-c", WITH_LAST_CHECKPOINT, takes
+        return launch("--share", "--master", join, *command, RATE=rate, OUT=out, PCCL_OLD_RUN=answer)
 
     assert (first := start("0.01")).ends().count("batch\n") == (10 if takes == "flag" else 13)
     if takes == "flag":
@@ -341,6 +342,7 @@ def test_script_that_uses_its_last_checkpoint_trains_nothing_twice(takes, launch
     text = start("0.02").ends(1)
     assert "a checkpoint with other settings or data" in text and "batch\n" not in text and "starts again" not in text
     assert start("0.02", "next stage").ends().count("batch\n") == 10
+    assert start("0.01", answer="ignore").ends().count("batch\n") == 13
 
 
 EXPERIMENTS = """

@@ -168,14 +168,15 @@ def test_command_stands_in_for_data_that_cannot_be_compared():
 
 
 @pytest.mark.parametrize("facts", [{}, {groups.SOURCE: FACTS[groups.SOURCE]}], ids=["2.5", "2.6"])
-@pytest.mark.parametrize(("name", "taken"), [(None, ALL[:4]), ("settings", ()), ("data", ()), ("command", RESUMES)])
+@pytest.mark.parametrize(("name", "taken"), [(None, (*RESUMES, STAGE)), ("settings", ()), ("data", ()), ("command", RESUMES)])
 def test_hashes_stand_in_for_the_facts_that_a_release_lacks(facts, name, taken):
+    """These releases have stored no job, so their finished runs need the user's answer."""
     hashes = {"settings": "a", "command": "a", "data": "a"}
     own = dataclasses.replace(STORED, facts=FACTS | {groups.HASH: hashes | ({name: "b"} if name else {})})
     assert {kind for kind in KINDS if takes(kind, own, Training(facts | {groups.HASH: hashes}, "a"))} == set(taken)
 
 
-@pytest.mark.parametrize("change", [one for one in TABLE if not {"seed", "stamp", "edit"} & set(one.split())])
+@pytest.mark.parametrize("change", [one for one in TABLE if "seed" not in one and "stamp" not in one and one != "an edit"])
 def test_machines_agree_on_the_experiment_that_resumes(change):
     own, taken = TABLE[change]
     assert (experiment_of(own, OTHERS) == experiment_of(STORED, OTHERS)) == (UNFINISHED in taken) or "version" in change

@@ -145,6 +145,6 @@ class MakesItsOwn(pccl.torch.LightningCallback):
 @pytest.mark.parametrize("kind", [pccl.torch.LightningCallback, MakesItsOwn])
 def test_trainer_expects_what_a_callback_can_unfreeze(master: str, tmp_path: pathlib.Path, kind: Any) -> None:
     program = WithLightning(tmp_path, {"master": master})
-    program.callback = kind(master=master)
+    program.callback = kind(master=master, sync_every=100)
     fit(program, Freezes(), max_steps=2)
     assert program.callback.method.outer_parameters().keys() == dict(program.module.named_parameters()).keys()

@@ -118,9 +118,11 @@ def found_for_command(root: str) -> Found | None:
 
         A launcher can give each process other arguments, and all processes must find the same autosave. So with several
         processes, an equal command under `pccl-run` is enough."""
-        if one.autosave.is_replaced:
-            return False
         stored = one.autosave.training
+        is_edited = any(change.group == SOURCE for change in differences(stored, own))
+        is_in_doubt = not one.autosave.is_stage and (not own.has_job_of(stored) if one.autosave.is_final else is_edited)
+        if one.autosave.is_replaced or (is_in_doubt and _doubt.answer() == "ignore"):
+            return False
         program = own.facts[PROGRAM]
         if is_one_of_several and program[LAUNCHED] == stored.facts.get(PROGRAM, {}).get(LAUNCHED) != "":
             stored = dataclasses.replace(stored, facts=stored.facts | {PROGRAM: program})
