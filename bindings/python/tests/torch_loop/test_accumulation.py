@@ -267,8 +267,8 @@ def test_replicas_end_their_steps_together(master, tmp_path):
 
 
 def careless(net, folder, states, **settings):
-    optimizer, _ = net.optimize(int)
-    parts = {"optimizer": optimizer, "loader": data.DataLoader(ROWS, BATCH), "epochs": 1}
+    optimizer, scheduler = net.optimize(int)
+    parts = {"optimizer": optimizer, "scheduler": scheduler, "loader": data.DataLoader(ROWS, BATCH), "epochs": 1}
     with Participant(net, **parts, accumulation=BATCHES if states else None, **settings) as peer:
         for number, batch in enumerate(peer.batches(), 1):
             (net(**batch)["loss"] / BATCHES).backward()

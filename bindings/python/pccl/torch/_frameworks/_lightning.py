@@ -4,6 +4,7 @@ When a peer joins a run late, the callback sets Lightning's counters as if it ha
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import importlib
 import importlib.util
@@ -268,6 +269,11 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
     def _save_unless_behind(self, trainer: Any, save: Callable[..., None], *arguments: Any, **named: Any) -> None:
         if not self._is_behind and not self._has_saved_last:
             save(*arguments, **named)
+
+    def _remove_if_present(self, trainer: Any, remove: Callable[..., None], *arguments: Any) -> None:
+        """Machines that share a directory can remove the same old checkpoint at the same moment."""
+        with contextlib.suppress(FileNotFoundError):
+            remove(*arguments)
 
     def _on_new_loaders(self, trainer: Any, load_states: Callable[[], None]) -> None:
         if self.participant is None or not self.participant.in_run:

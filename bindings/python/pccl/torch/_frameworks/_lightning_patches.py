@@ -37,6 +37,7 @@ PATCHES = Table(
         # These two methods write a checkpoint and remove older ones, which a peer with an outdated model must not do.
         _of_callbacks("ModelCheckpoint", _SAVE_BEST, "_save_unless_behind"),
         _of_callbacks("ModelCheckpoint", _SAVE_LAST, "_save_unless_behind"),
+        _of_callbacks("ModelCheckpoint", "_remove_checkpoint", "_remove_if_present"),
         Patch("hooks of steps", _EPOCH, "advance", "run_batch", True),
         Patch("hooks of steps", _STEP, "run", "optimize", True),
         Patch("hooks of steps", f"{_EPOCH}.manual_optimization", "run", "optimize", True),
