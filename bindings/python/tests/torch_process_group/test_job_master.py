@@ -196,12 +196,12 @@ def _quantize(rank, store):
         pccl.torch.ProcessGroupOptions(quantization=8)
     options = pccl.torch.ProcessGroupOptions(quantization=eight_bits)
     assert options.quantization == eight_bits and pccl.torch.ProcessGroupOptions().quantization is None
-    start(rank, store, 3, pg_options=options)
-    exact, count = dist.new_group(), 3 << 16
+    start(rank, store, 3)
+    rounding, count = dist.new_group(pg_options=options), 3 << 16
 
     def error(call, count=count, dtype=torch.float32):
         values = (100 * torch.randn(count, generator=torch.Generator().manual_seed(rank))).to(dtype)
-        ours, right = call(values.clone(), None).double(), call(values.clone(), exact).double()
+        ours, right = call(values.clone(), rounding).double(), call(values.clone(), None).double()
         return float((ours - right).norm() / right.norm())
 
     def reduce(op):
@@ -217,11 +217,11 @@ def _quantize(rank, store):
     assert error(reduce(dist.ReduceOp.MAX)) == error(reduce(dist.ReduceOp.SUM), dtype=torch.int32) == 0
     overflow = torch.ones(count)
     overflow[7] = float("inf") if rank == 1 else 1
-    dist.all_reduce(overflow)
+    dist.all_reduce(overflow, group=rounding)
     assert not overflow[7].isfinite(), "a scaler of gradients must see it"
     if rank == 2:
         die()
     see_loss()
     pccl.torch.reconfigure()
-    exact = dist.new_group()
+    rounding = dist.new_group(pg_options=options)
     assert error(reduce(dist.ReduceOp.SUM)) > 1e-3

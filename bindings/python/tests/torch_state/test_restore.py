@@ -342,7 +342,7 @@ def test_clipped_weights_and_aliased_values_resume(master, tmp_path):
 def test_teacher_is_equal_at_the_end(master, settings):
     def live(change):
         model = nn.ParameterList([torch.zeros(2), nn.Parameter(torch.zeros(1), requires_grad=False)])
-        with Participant(model, total_steps=4, master=master, min_peers=2, **settings) as peer:
+        with Participant(model, total_steps=4, sync_every=100, master=master, min_peers=2, **settings) as peer:
             while not peer.done:
                 model[1].data += change
                 peer.step()
@@ -355,7 +355,7 @@ def test_scheduler_that_was_not_passed_is_named(master):
     optimizer = torch.optim.SGD((model := nn.Linear(1, 1)).parameters())
     passed, _other = lr_scheduler.ChainedScheduler([lr_scheduler.LinearLR(optimizer)]), lr_scheduler.ReduceLROnPlateau(optimizer)
     peer = Participant(model, optimizer=optimizer, scheduler=passed, master=master)
-    with pytest.warns(UserWarning, match=r"the scheduler ReduceLROnPlateau\. Pass"), peer:
+    with pytest.raises(ValueError, match=r"the scheduler ReduceLROnPlateau\. Pass"), peer:
         peer.step()
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import pathlib
 import time
@@ -90,14 +91,14 @@ def test_peer_leaves_within_a_long_round(run: Run, kind: Any, settings: dict[str
 
 
 def test_timed_round_that_ends_in_time_is_averaged(run: Run) -> None:
-    with run.spot(sync_every=LONG_ROUND, weighted=True, round_s=1.0) as spot:
+    with pytest.raises(methods.Unfinished), run.spot(sync_every=LONG_ROUND, weighted=True, round_s=1.0) as spot:
         give_notice(run.file, 60)
         until(lambda: spot.communicator.leave_requested)
         assert train_until_left(run.model, spot).outer_steps == 1 and run.model[0].all()
 
 
 def test_round_that_ends_in_time_is_averaged(run: Run) -> None:
-    with run.spot(sync_every=40) as spot:
+    with pytest.raises(methods.Unfinished), run.spot(sync_every=40) as spot:
         give_notice(run.file, 60)
         until(lambda: spot.communicator.leave_requested)
         status = train_until_left(run.model, spot)
@@ -123,7 +124,7 @@ def test_peer_does_not_wait_for_a_slow_member(run: Run, kind: Any) -> None:
 @pytest.mark.parametrize("kind", [methods.DiLoCo, methods.Gossip, methods.PushSum])
 @pytest.mark.parametrize("call", ["step", "finish"])
 def test_peer_leaves_while_its_program_makes_no_step(run: Run, kind: Any, call: str) -> None:
-    with run.spot(kind, sync_every=LONG_ROUND) as spot:
+    with contextlib.suppress(methods.Unfinished), run.spot(kind, sync_every=LONG_ROUND) as spot:
         give_notice(run.file, 0.1)
         run.sees_a_departure()
         getattr(spot, call)()
@@ -149,7 +150,11 @@ def island_process(master: str, folder: pathlib.Path, rank: int) -> None:
             os.environ["PCCL_LEAVE_FILE"] = str(file)
         mesh: Any = SimpleNamespace(ndim=2, mesh=torch.arange(2).reshape(shape))
         model = torch.nn.ParameterList([torch.zeros(3)])
-        with methods.Island(master, mesh=mesh) as island, methods.DiLoCo(model, island=island, sync_every=LONG_ROUND) as trainer:
+        with (
+            pytest.raises(methods.Unfinished),
+            methods.Island(master, mesh=mesh) as island,
+            methods.DiLoCo(model, island=island, sync_every=LONG_ROUND) as trainer,
+        ):
             if rank == 0:
                 give_notice(file, 30)
             status = train_until_left(model, trainer)

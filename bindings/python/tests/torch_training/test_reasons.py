@@ -69,7 +69,7 @@ def restarted(master: str, folder: pathlib.Path, shape: tuple[int, int], rank: i
     (folder / f"{rank}.restarted").write_text(f"{began_ms}\n")
     with pytest.raises(SystemExit) as raised:
         pccl.torch.DiLoCo(torch.nn.Linear(1, 1), island=pccl.torch.Island(master, mesh=mesh), sync_every=1).join()
-    assert raised.value.code == 0
+    assert raised.value.code == 69
     dist.barrier()
     dist.destroy_process_group()
 
