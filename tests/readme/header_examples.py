@@ -11,10 +11,11 @@ AROUND = {
     "fetch.h": "static void example(pcclComm_t *communicator, pcclSharedState_t state) {",
     "train.h": """
         void inner_step(const pcclTensorInfo_t *parameters);
-        static void example(pcclComm_t *communicator, pcclTensorInfo_t *parameters, size_t parameter_count, int steps) {""",
+        void export_model(const pcclTensorInfo_t *parameters);
+        static int example(pcclComm_t *communicator, pcclTensorInfo_t *parameters, size_t parameter_count, int steps) {""",
     "epochs.h": """
         void train_on(const uint64_t *places, size_t count, uint64_t seed);
-        static void example(pcclTrainer_t *trainer, pcclTrainerStatus_t status) {""",
+        static int example(pcclTrainer_t *trainer, pcclTrainerStatus_t status) {""",
     "exchange.h": """
         void take_back(const void *half);
         static void example(pcclComm_t *comm, pcclPeerId_t neighbour, uint64_t tag, const void *half, size_t bytes, pcclPostOp_t post,
@@ -37,7 +38,7 @@ def program(name, line, code):
     used = re.sub(r"//[^\n]*", "", code).replace("for (...)", "for (;;)")
     around = textwrap.dedent(AROUND.get(name, "\nstatic void example(void) {"))
     unused = "".join(f"    (void)sizeof({word});\n" for word in re.findall(r"(\w+)(?=[,)])", around.rsplit("example(", 1)[1]) if word != "void")
-    return f'#include <pccl/{name}>\n{around}\n{unused}    {{\n#line {line} "{name}"\n{used}    }}\n}}\nvoid (*const use)() = (void (*)())example;\n'
+    return f'#include <pccl/{name}>\n{around}\n{unused}    {{\n#line {line} "{name}"\n{used}    }}\n}}\nvoid (*const use)(void) = (void (*)(void))example;\n'
 
 
 def main():

@@ -19,6 +19,7 @@ protected:
 
     static std::vector<bool> successes(const MessageWorld &world) {
         std::vector<bool> all;
+        all.reserve(world.checker.sends.size());
         for (const MessageChecker::Send &send : world.checker.sends)
             all.push_back(send.has_succeeded);
         return all;

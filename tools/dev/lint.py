@@ -82,7 +82,11 @@ def flags_for(path: pathlib.Path, commands: dict[pathlib.Path, list[str]]) -> li
     similar = [source for source in commands if source.suffix == (".c" if is_c else ".cc")] or list(commands)
     nearest = path if path in commands else max(similar, key=lambda source: len(os.path.commonpath([source, path])))
     quiet = ["-Wno-unknown-warning-option", "-Wno-pragma-once-outside-header"]
-    torch = [f"-isystem{sysconfig.get_path('platlib')}/torch/include"] if "#include <ATen/" in path.read_text() else []
+    torch = (
+        [f"-isystem{sysconfig.get_path('platlib')}/torch/include"]
+        if path.parent.name == "_backend" or "#include <ATen/" in path.read_text()
+        else []
+    )
     return [*commands[nearest][1:], *quiet, *torch, "-Isrc", "-x", "c" if is_c else "c++"]
 
 

@@ -26,6 +26,7 @@ public:
     }
     std::vector<ReceivePtr> all() const {
         std::vector<ReceivePtr> copy;
+        copy.reserve(receives_.size());
         for (const auto &[key, receive] : receives_)
             copy.push_back(receive);
         return copy;
