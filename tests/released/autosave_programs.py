@@ -90,7 +90,7 @@ def train(
     """Each stage continues the model of the one before. `endings` has one word for each, and applies to the first start."""
     sys.argv, net, last_steps = list(command), Net(), []
     rows = Computed() if computes else [Computed()[row] for row in range(len(Computed()))]
-    os.environ["PCCL_OLD_RUN"] = "load" if resumes and endings[-1] == "finished" else ""  # another job has written the sample
+    os.environ["PCCL_OLD_RUN"] = "load" if resumes and "finished" in endings else ""  # another job has written the sample
     for stage, ending in enumerate(endings, 1):
 
         def before_step(step: int, ending: str = "finished" if resumes else ending) -> None:

@@ -52,9 +52,9 @@ def test_grandchild_ends_with_the_block(ending):
     until(lambda: not runs(grandchild))
 
 
-def test_child_gets_its_environment_unchanged():
+def test_child_gets_its_environment_and_prints_join_strings():
     child = Child(["/usr/bin/env"], env={"ONLY": "this"})
-    assert (child.process.wait(60), child.text()) == (0, "ONLY=this\n")
+    assert (child.process.wait(60), child.text()) == (0, "PCCL_PRINT_JOIN_STRING=1\nONLY=this\n")
 
 
 def build_with(folder, script):
@@ -163,6 +163,7 @@ ALLOWED = {
     "tests/readme/machines.py": "it runs a command line of the manual",
     "tests/stress/chaos/directories.py": "it runs the command `token`, whose arguments are in a variable",
     "bindings/python/tests/command_line/test_orders.py": "it runs the command `token`, whose arguments are in a variable",
+    "bindings/python/tests/command_line/test_share.py": "it tests a master that prints no join string, which Master needs",
     "bindings/python/tests/core/test_desktops.py": "it names the program once, for Master",
     "bindings/python/tests/torch_loop/test_epochs.py": "its master is a MasterNode in the test's own process",
     "tests/netlab/paths_test.py": "it chooses between the names of two programs",
