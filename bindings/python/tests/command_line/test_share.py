@@ -463,6 +463,8 @@ def test_launcher_outlasts_a_signal_to_all_processes(launcher, launch, join, tmp
     first.find("at 30\n")
     terminate_all(first)
     assert "export" not in first.ends(75).split("\n") and steps_in(tmp_path / "a/saved")[-1] > 30
+    # The other launchers report their first worker's status with a traceback of their own.
+    assert launcher != "trap" or "Traceback" not in first.text()
 
 
 @pytest.mark.parametrize("launcher", ["script", "torchrun"])

@@ -253,7 +253,8 @@ class AutosaveFolder:
         previewed, named = self.team.first(lambda: (previewed or {}, named))
         verdicts = self._verdicts(previewed, named)
         considered = (None,) if self.team.first(_doubt.answer) == "ignore" else (None, Obstacle.DOUBT)
-        self._chosen, verdict = next((one for one in verdicts if one[1].obstacle in considered), (None, Verdict(None, [])))
+        chosen, verdict = next((one for one in verdicts if one[1].obstacle in considered), (None, Verdict(None, [])))
+        self._chosen = chosen
         if self._chosen and verdict.obstacle:
             refuse(_doubt.question(self._top.at(self._chosen.run).url, self._chosen.autosave.is_final, verdict.differences))
         set_aside = {one.name for one, verdict in verdicts if verdict.obstacle in _NOT_WANTED}
