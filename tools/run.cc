@@ -162,7 +162,7 @@ private:
             }
             last_failure = status;
             if (const std::string refusal = leave_file_.refusal(); !refusal.empty() && (status != 0 || options_.share)) {
-                say("pccl-run", program() + " cannot share its training: " + refusal);
+                say("pccl-run", program() + (options_.share ? " cannot share its training: " : " is not restarted: ") + refusal);
                 return status == 0 ? kExitFailure : end(status);
             }
             if (interrupts > 0) return end(status);

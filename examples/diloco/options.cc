@@ -250,9 +250,8 @@ void apply(const Given &given, Options &options) {
     if (method.average_gradients) {
         config.outer_optimizer = pcclOuterSgd;
         config.outer_learning_rate = 1.0F;
-    } else if (method.method != pcclMethodGossip && !given.rate && !given.momentum && !given.mixing && !given.penalty &&
-               !given.clip && !(given.decay && method.method == pcclMethodSparse)) {
-        config.outer_optimizer = pcclOuterAuto;
+    } else if (method.method == pcclMethodGossip) {
+        config.outer_optimizer = pcclOuterSgd;  // The gossip of the paper has no outer step.
     }
     options.inner = given.inner;
     if (!options.plans_rounds()) {
@@ -270,7 +269,7 @@ void apply(const Given &given, Options &options) {
     if (given.penalty) read_penalty(*given.penalty, config);
     set(config.clip_momentum, given.clip);
     set(config.sparse_keep, given.keep);
-    set(config.error_decay, given.decay);
+    if (method.method == pcclMethodSparse) set(config.error_decay, given.decay);
     config.sparse_mean = kMeans.at(given.mean);
     config.round_ms = static_cast<std::uint32_t>(given.round_ms);
     if (given.graph) config.graph = kGraphs.at(*given.graph);

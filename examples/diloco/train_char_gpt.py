@@ -137,8 +137,7 @@ class Peer:
     def make_trainer(self, mesh):
         options = self.options
         settings = {"sync_every": options.sync_every, "outer_lr": options.outer_lr, "outer_momentum": options.outer_momentum, "min_peers": options.min_peers}
-        is_tuned = options.outer_lr is not None or options.outer_momentum is not None or (options.method == "sparse" and options.decay is not None)
-        settings["outer_optimizer"] = options.outer or (None if is_tuned else "auto")
+        settings["outer_optimizer"] = options.outer
         if options.method == "local":
             return pccl.torch.Local(self.model)
         if options.fsdp:

@@ -138,9 +138,7 @@ def train_expert(options: argparse.Namespace, x: Tensor, saved: dict[str, Any], 
         # All groups of a run admit a newcomer together. So an expert that has a single peer continues without the run.
         is_single = len(range(options.rank % options.experts, options.peers, options.experts)) == 1
         trainer: pccl.torch.Trainer = (
-            pccl.torch.Local(expert)
-            if resumes and is_single
-            else pccl.torch.DiLoCo(expert, communicator=group, sync_every=ROUND, outer_optimizer="auto")
+            pccl.torch.Local(expert) if resumes and is_single else pccl.torch.DiLoCo(expert, communicator=group, sync_every=ROUND)
         )
         trainer.start_at(saved["step"])
         with trainer:

@@ -29,7 +29,6 @@ int main(int argc, char **argv) {
     pcclTrainer_t *trainer = NULL;
     pcclTrainerStatus_t status;
     check("pcclTrainerConfigInit", pcclTrainerConfigInit(&config, pcclMethodDiLoCo));
-    config.outer_optimizer = pcclOuterAuto;
     config.sync_every = 10; /* inner steps; a real run takes 100 to 500 */
     config.min_peers = 2;
     check("pcclCreateTrainer", pcclCreateTrainer(&config, comm, parameters, 1, &trainer));

@@ -10,7 +10,7 @@ outer_steps = int(sys.argv[2]) if len(sys.argv) > 2 else float("inf")  # until i
 model = torch.nn.Linear(16, 1)
 optimizer = torch.optim.AdamW(model.parameters(), lr=1e-2)
 
-with pccl.torch.DiLoCo(model, communicator=pccl.Communicator(master), outer_optimizer="auto", sync_every=20, min_peers=2) as diloco:
+with pccl.torch.DiLoCo(model, communicator=pccl.Communicator(master), sync_every=20, min_peers=2) as diloco:
     while diloco.status.outer_steps < outer_steps and not diloco.status.left:
         x = torch.randn(32, 16)
         loss = (model(x) - x.sum(1, keepdim=True)).square().mean()

@@ -8,7 +8,6 @@
  *
  *     pcclTrainerConfig_t config;
  *     pcclTrainerConfigInit(&config, pcclMethodDiLoCo);
- *     config.outer_optimizer = pcclOuterAuto;
  *     config.sync_every = 100;
  *     pcclTrainer_t *trainer = NULL;
  *     pcclCreateTrainer(&config, communicator, parameters, parameter_count, &trainer);
@@ -19,7 +18,7 @@
  *         inner_step(parameters);
  *         if (pcclTrainerStep(trainer, &status) != pcclSuccess) return 1;
  *     }
- *     if (!(status.events & PCCL_TRAINER_LEFT) && pcclTrainerFinishWithLastRound(trainer, &status) != pcclSuccess) return 1;
+ *     if (!(status.events & PCCL_TRAINER_LEFT) && pcclTrainerFinish(trainer, &status) != pcclSuccess) return 1;
  *     pcclDestroyTrainer(trainer);
  *     if ((status.events & PCCL_TRAINER_LEFT) && !(status.events & PCCL_TRAINER_RUN_FINISHED)) return PCCL_EXIT_UNFINISHED;
  *     export_model(parameters);
@@ -88,7 +87,11 @@ typedef enum pcclOuterOptimizer_t {
      * the others is clipped. `outer_learning_rate`, `outer_momentum`, `mixing`, `error_decay`, the penalty and `clip_momentum`
      * have no effect. The parts of an island choose their steps separately, so no tensor may belong to several parts.
      * docs/internals/auto-rules.md has the rule. */
-    pcclOuterAuto = 3
+    pcclOuterAuto = 3,
+    /** The default. It is pcclOuterAuto, unless you set one of the fields that pcclOuterAuto does not use. Then it is the
+     * optimizer of the method's paper: pcclOuterNesterov; asynchronous, eager and sparse: pcclOuterSgd; CO2: pcclOuterHeavyBall.
+     */
+    pcclOuterDefault = 4
 } pcclOuterOptimizer_t;
 
 /** The state that a newcomer receives if an average is in flight when it is admitted (pcclMethodAsyncDiLoCo,
@@ -194,10 +197,9 @@ typedef struct pcclTrainerConfig_t {
     pcclMethod_t method; /**< set by pcclTrainerConfigInit */
     uint32_t sync_every; /**< inner steps per outer step (of a fragment), at least 1; default 100, sparse: 30, gossip and
                             push-sum: 10 */
-    /** Default pcclOuterNesterov; asynchronous and sparse: pcclOuterSgd; CO2: pcclOuterHeavyBall. */
-    pcclOuterOptimizer_t outer_optimizer;
-    float outer_learning_rate; /**< default 0.7; streaming: 0.4; CO2 and sparse: 1 */
-    float outer_momentum;      /**< default 0.9 with Nesterov; asynchronous and sparse: 0; CO2: 0.2 */
+    pcclOuterOptimizer_t outer_optimizer; /**< default pcclOuterDefault */
+    float outer_learning_rate;            /**< default NAN, which selects the paper's: 0.7; streaming: 0.4; CO2 and sparse: 1 */
+    float outer_momentum;      /**< default NAN, which selects the paper's: 0.9; asynchronous, eager and sparse: 0; CO2: 0.2 */
     pcclNewcomers_t newcomers; /**< default pcclNewcomersDrain */
 
     pcclFragments_t fragment_pattern; /**< pcclMethodStreamingDiLoCo: how the model is divided */
@@ -531,8 +533,14 @@ PCCL_EXPORT pcclResult_t pcclTrainerAddWeight(pcclTrainer_t *trainer, double wei
  * others get them in a step with PCCL_TRAINER_RUN_MODEL. */
 PCCL_EXPORT pcclResult_t pcclTrainerEndRound(pcclTrainer_t *trainer, pcclTrainerStatus_t *status);
 
-/** Ends training: waits for averages in flight, applies them, and sets the parameters to the outer parameters. All peers that
- * finish at the same step then have the same parameters. pcclMethodAutoDiLoCo always makes a last round. Blocks.
+/** Ends training: waits for averages in flight, averages the inner steps since the last outer step in a last, short round, and
+ * sets the parameters to the outer parameters. All peers that finish at the same step then have the same parameters. There is no
+ * last round if there are no such steps. `inner_steps` does not change. Blocks until the other members have finished too, or have
+ * come to the end of their round. Members that continue get this peer's steps as an ordinary contribution.
+ *
+ * pcclMethodStreamingDiLoCo averages every fragment. In gossip and push-sum, the peers that finish at the same step get the mean
+ * of their models; the call waits until each other member has finished, has passed that step, or has left. With `quorum`, a
+ * program whose last step followed a missed round contributes nothing, because the others may have ended without it.
  *
  * The peer remains a member of the run but makes no more outer steps, so the others wait for it at their next one. Destroy the
  * communicator at once. After success the communicator may be destroyed before the trainer. The trainer then still provides its
@@ -542,14 +550,7 @@ PCCL_EXPORT pcclResult_t pcclTrainerEndRound(pcclTrainer_t *trainer, pcclTrainer
  * @param[out] status  NULL if not wanted. */
 PCCL_EXPORT pcclResult_t pcclTrainerFinish(pcclTrainer_t *trainer, pcclTrainerStatus_t *status);
 
-/** As pcclTrainerFinish, but the inner steps since the last outer step are averaged in a last, short round. There is no such
- * round if there are no such steps. `inner_steps` does not change. Blocks until the other members have finished too, or have come
- * to the end of their round. Members that continue get this peer's steps as an ordinary contribution.
- *
- * pcclMethodStreamingDiLoCo averages every fragment. In gossip and push-sum, the peers that finish at the same step get the mean
- * of their models; the call waits until each other member has finished, has passed that step, or has left. With `quorum`, a
- * program whose last step followed a missed round contributes nothing, because the others may have ended without it.
- * @param[out] status  NULL if not wanted. */
+/** Another name of pcclTrainerFinish. */
 PCCL_EXPORT pcclResult_t pcclTrainerFinishWithLastRound(pcclTrainer_t *trainer, pcclTrainerStatus_t *status);
 
 /** Makes the blocked call of this trainer, or the next call that would block, return pcclRankConnectionLost. Any thread. Not safe

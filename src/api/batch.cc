@@ -64,15 +64,16 @@ Result<std::vector<kernel::ContentHash>> content_of(peer::Runtime &runtime, cons
 }
 
 /// An update of the topology can admit members, so a batch cannot continue after one.
-void warn_of_results_as_inputs(peer::Runtime &runtime, const Operations &operations, const BatchPlace &aborted) {
+Status check_inputs_are_no_results(peer::Runtime &runtime, const Operations &operations, const BatchPlace &aborted) {
     std::size_t count = 0;
     for (std::size_t i = 0; i < operations.size(); ++i)
         count += aborted.succeeded[i] && operations[i].request.in_place() ? 1 : 0;
-    if (count == 0) return;
-    if (const auto content = content_of(runtime, operations, aborted); content && *content == aborted.content)
-        PCCL_LOG_WARN("an aborted batch of all-reduces begins again instead of continuing, and %zu of its buffers have their "
-                      "results already. They are reduced a second time. Repeat an aborted batch before any other call",
-                      count);
+    if (count == 0) return {};
+    if (const auto content = content_of(runtime, operations, aborted); !content || *content != aborted.content) return {};
+    return Error{pcclInvalidUsage, "an aborted batch of all-reduces cannot continue after another call, and " +
+                                       std::to_string(count) +
+                                       " of its buffers have their results already, which would be reduced a second time. Repeat "
+                                       "an aborted batch before any other call, or fill its buffers again"};
 }
 
 /// Continues an aborted batch, or begins a new one.
@@ -80,7 +81,7 @@ Result<std::shared_ptr<BatchPlace>> place_for(pcclComm_t &comm, const Operations
     auto calls = calls_of(operations);
     std::shared_ptr<BatchPlace> place = comm.aborted_batches.find(comm.runtime, operations.front().tag);
     const std::shared_ptr<BatchPlace> last = comm.aborted_batches.take_last();
-    if (last && last != place && last->calls == calls) warn_of_results_as_inputs(comm.runtime, operations, *last);
+    if (last && last != place && last->calls == calls) PCCL_TRY(check_inputs_are_no_results(comm.runtime, operations, *last));
     if (place && place->calls == calls) {
         const auto content = content_of(comm.runtime, operations, *place);
         if (!content) return content.error();

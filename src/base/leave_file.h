@@ -20,6 +20,8 @@ inline constexpr const char *kJoinedFile = ".joined";
 inline constexpr const char *kRestartedFile = ".restarted";
 /// A trainer of that program has found its run finished.
 inline constexpr const char *kFinishedFile = ".finished";
+/// The program has failed for this cause, which each restart would meet again.
+inline constexpr const char *kRefusedFile = ".refused";
 /// An operator keeps the machine out: the number of the peer that must be let in.
 inline constexpr const char *kKeptOutFile = ".kept-out";
 /// Its last line says how the program's last trainer has ended. It is absent while that trainer is in a run.

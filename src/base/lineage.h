@@ -90,6 +90,7 @@ struct RunEntry {
     RunStep reached{};               ///< since it was last founded; not in the journal
     std::uint64_t founding = 0;      ///< the last one, as in Lineage; 0: not known
     std::uint64_t experiment = 0;    ///< of the peer that has last founded it, as in StateClaim; not in the journal
+    std::uint64_t saved_step = 0;    ///< the inner step of the last checkpoint that a member has reported; not in the journal
     bool operator==(const RunEntry &) const = default;
 };
 

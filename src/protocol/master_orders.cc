@@ -75,6 +75,9 @@ void Master::log_progress(PeerId id, const wire::PeerReport &report) {
 void Master::on_report(const Peer &peer, const wire::PeerReport &report) {
     if (!reports_.has(peer.id)) departures_.note_return(peer.location.machine(), report.name);
     log_progress(peer.id, report);
+    // A peer that leaves writes its last checkpoint after the end of its loop.
+    if ((peer.heir || peer.departure) && report.training.checkpoint == TrainingReport::Checkpoint::saved)
+        memory_.saved(peer.group, report.training.checkpoint_step);
     reports_.report(now_, peer.id, peer.group, report);
     if (const auto group = groups_.find(peer.group); peer.member && group != groups_.end() && !recovery_) {
         const std::vector<std::uint32_t> &sites = group->second.places.sites;

@@ -54,6 +54,7 @@ void RunMemory::synchronized(GroupId group, const StateClaim &state, bool founds
     run.record.rollbacks = state.lineage.rollbacks;
     run.founding = state.lineage.founding;
     run.experiment = state.experiment;
+    run.saved_step = before.saved_step;
     const bool undoes_rollback = before.record.rollbacks > state.lineage.rollbacks;
     if (before.rollback == Rollback::allowed || is_other_training || undoes_rollback ||
         (was_finished && is_before_end(state, before.record))) {
@@ -86,6 +87,10 @@ bool RunMemory::reached(const Heir &heir, RunStep step, std::uint64_t length) {
     run->reached = std::max(run->reached, step);
     record.furthest = std::max(record.furthest, step);
     return record.state != before.state || record.length != before.length;
+}
+
+void RunMemory::saved(GroupId group, std::uint64_t inner_step) {
+    if (const KnownRun *const run = latest(group)) find(group, run->record.lineage)->saved_step = inner_step;
 }
 
 void RunMemory::end_visit(const Heir &heir) {

@@ -31,6 +31,8 @@ public:
     /// A peer that passes the step at which another has finished shows that the run is not finished. True if more than the step
     /// has changed.
     bool reached(const Heir &heir, RunStep step, std::uint64_t length);
+    /// A peer has written a checkpoint of this inner step of the group's latest run.
+    void saved(GroupId group, std::uint64_t inner_step);
     /// The peer has ended its loop with this record.
     void finish(const Heir &heir, LoopEnd how, const RunRecord &own, Time now, bool is_unsaved = false);
     /// A peer has the last checkpoint of the run. True if its end has waited for that.

@@ -161,9 +161,14 @@ Result<std::string> read_join_file(const std::string &path) {
     if (text.starts_with("\xFF\xFE") || text.starts_with("\xFE\xFF")) text.erase(0, 2);
     std::erase(text, '\0');  // turns ASCII in UTF-16 into bytes
     for (std::string_view rest = text; !rest.empty();) {
-        const std::size_t end = std::min(rest.find('\n'), rest.size());
+        const std::size_t end = std::min(rest.find_first_of("\r\n"), rest.size());
         std::string line = without_wrapping(rest.substr(0, end));
         if (line.starts_with(kScheme)) return line;
+        // The output of `pccl-run --host` has the string in quotes, within a command.
+        if (const std::size_t at = line.find("--master 'pccl://"); at != std::string::npos && !line.starts_with('#')) {
+            const std::size_t begin = line.find(kScheme, at);
+            return line.substr(begin, line.find('\'', begin) - begin);
+        }
         if (first.empty() && !line.starts_with('#')) first = std::move(line);
         rest.remove_prefix(std::min(end + 1, rest.size()));
     }

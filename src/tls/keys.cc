@@ -139,6 +139,20 @@ Result<std::string> PrivateKey::to_pem() const {
     return text_in(bio.get());
 }
 
+Result<Der> PrivateKey::secret_with(std::span<const std::byte> other) const {
+    const Result<PublicKey> peer = PublicKey::from_der(other);
+    if (!peer) return peer.error();
+    const std::unique_ptr<EVP_PKEY_CTX, decltype(&EVP_PKEY_CTX_free)> context(EVP_PKEY_CTX_new(native(), nullptr),
+                                                                              EVP_PKEY_CTX_free);
+    Der secret(static_cast<std::size_t>(EVP_PKEY_get_size(native())));
+    std::size_t bytes = secret.size();
+    if (!context || EVP_PKEY_derive_init(context.get()) != 1 || EVP_PKEY_derive_set_peer(context.get(), peer->native()) != 1 ||
+        EVP_PKEY_derive(context.get(), reinterpret_cast<unsigned char *>(secret.data()), &bytes) != 1)
+        return invalid("the keys have no common secret: " + openssl_error());
+    secret.resize(bytes);
+    return secret;
+}
+
 bool PrivateKey::is_p256() const { return is_p256_der(public_key_); }
 
 Result<PublicKey> PublicKey::from_der(std::span<const std::byte> der) {

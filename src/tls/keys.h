@@ -39,6 +39,8 @@ public:
     /// DER SubjectPublicKeyInfo.
     const Der &public_key() const { return public_key_; }
     bool is_p256() const;
+    /// The secret that only this key and the owner of `other` (DER SubjectPublicKeyInfo) can compute, by Diffie-Hellman.
+    Result<Der> secret_with(std::span<const std::byte> other) const;
     EVP_PKEY *native() const { return key_.get(); }
 
 private:

@@ -5,6 +5,7 @@
 #include <array>
 #include <cmath>
 #include <cstring>
+#include <limits>
 #include <utility>
 
 #include "base/arguments.h"
@@ -115,7 +116,48 @@ Status check(const pcclTrainerConfig_t &c) {
     return method.check ? method.check(c) : Status{};
 }
 
+/// The settings that pcclOuterAuto replaces.
+constexpr std::array<std::pair<const char *, float pcclTrainerConfig_t::*>, 6> kChosenByAuto{{
+    {"outer_learning_rate", &pcclTrainerConfig_t::outer_learning_rate},
+    {"outer_momentum", &pcclTrainerConfig_t::outer_momentum},
+    {"mixing", &pcclTrainerConfig_t::mixing},
+    {"error_decay", &pcclTrainerConfig_t::error_decay},
+    {"penalty", &pcclTrainerConfig_t::penalty},
+    {"clip_momentum", &pcclTrainerConfig_t::clip_momentum},
+}};
+
+/// Returns the names of the settings that pcclOuterAuto replaces and that differ from the paper's, or "".
+std::string changed_outer_settings(const pcclTrainerConfig_t &c) {
+    pcclTrainerConfig_t usual;
+    set_defaults(usual, c.method);
+    std::string names = raw_number(c.penalty_mode) != raw_number(usual.penalty_mode) ? "`penalty_mode`" : "";
+    for (const auto &[name, field] : kChosenByAuto) {
+        if (c.*field != usual.*field) names += (names.empty() ? "`" : ", `") + std::string(name) + "`";
+    }
+    return names;
+}
+
+/// Fills in the fields of leave_outer_step_open() that the program has not set.
+void choose_outer_step(pcclTrainerConfig_t &c) {
+    pcclTrainerConfig_t paper;
+    set_defaults(paper, c.method);
+    const bool has_rates = !std::isnan(c.outer_learning_rate) || !std::isnan(c.outer_momentum);
+    if (std::isnan(c.outer_learning_rate)) c.outer_learning_rate = paper.outer_learning_rate;
+    if (std::isnan(c.outer_momentum)) c.outer_momentum = paper.outer_momentum;
+    if (raw_number(c.outer_optimizer) != pcclOuterDefault) return;
+    const ModelExchange exchange = traits_of(paper).exchange;
+    const bool has_auto = exchange == ModelExchange::averages || exchange == ModelExchange::models;
+    const bool is_tuned = has_rates || !changed_outer_settings(c).empty();
+    c.outer_optimizer = has_auto && !is_tuned ? pcclOuterAuto : paper.outer_optimizer;
+}
+
 }  // namespace
+
+void leave_outer_step_open(pcclTrainerConfig_t &config) {
+    config.outer_optimizer = pcclOuterDefault;
+    config.outer_learning_rate = std::numeric_limits<float>::quiet_NaN();
+    config.outer_momentum = std::numeric_limits<float>::quiet_NaN();
+}
 
 Status unknown_method(const pcclMethod_t &method) {
     return wrong("`method` is " + std::to_string(raw_number(method)) + ", which is not a method; use one of pcclMethod_t");
@@ -152,7 +194,9 @@ Status read_config(const pcclTrainerConfig_t *config, pcclTrainerConfig_t &out) 
     if (!config) return invalid("config is NULL");
     PCCL_TRY(check_size(*config));
     if (!set_defaults(out, config->method)) return unknown_method(config->method);
+    leave_outer_step_open(out);
     PCCL_TRY(copy_fields(*config, out));
+    choose_outer_step(out);
     out.struct_size = sizeof out;
     return check(out);
 }
@@ -198,23 +242,8 @@ std::string describe_outer(const pcclTrainerConfig_t &c) {
            describe_wire(c);
 }
 
-/// The settings that pcclOuterAuto replaces.
-constexpr std::array<std::pair<const char *, float pcclTrainerConfig_t::*>, 6> kChosenByAuto{{
-    {"outer_learning_rate", &pcclTrainerConfig_t::outer_learning_rate},
-    {"outer_momentum", &pcclTrainerConfig_t::outer_momentum},
-    {"mixing", &pcclTrainerConfig_t::mixing},
-    {"error_decay", &pcclTrainerConfig_t::error_decay},
-    {"penalty", &pcclTrainerConfig_t::penalty},
-    {"clip_momentum", &pcclTrainerConfig_t::clip_momentum},
-}};
-
 std::string unused_with_auto(const pcclTrainerConfig_t &c) {
-    pcclTrainerConfig_t usual;
-    set_defaults(usual, c.method);
-    std::string names = c.penalty_mode != usual.penalty_mode ? "`penalty_mode`" : "";
-    for (const auto &[name, field] : kChosenByAuto) {
-        if (c.*field != usual.*field) names += (names.empty() ? "`" : ", `") + std::string(name) + "`";
-    }
+    const std::string names = changed_outer_settings(c);
     if (names.empty()) return "";
     return "the outer optimizer \"auto\" chooses its own step, and does not use " + names +
            ". Leave the defaults, or select another `outer_optimizer`";
@@ -234,19 +263,6 @@ std::string describe_exchange(const pcclTrainerConfig_t &c) {
 std::string describe(const pcclTrainerConfig_t &c) {
     const std::string name = c.name && *c.name ? "name " + std::string(c.name) + ", " : "";
     return "pccl.trainer: " + name + (traits_of(c).is_gossip() ? describe_exchange(c) : describe_outer(c));
-}
-
-std::string advice(const pcclTrainerConfig_t &c) {
-    const MethodTraits &method = traits_of(c);
-    if (method.exchange != ModelExchange::averages || method.is_automatic()) return "";
-    pcclTrainerConfig_t usual;
-    set_defaults(usual, c.method);
-    if (c.outer_optimizer != usual.outer_optimizer || c.outer_learning_rate != usual.outer_learning_rate ||
-        c.outer_momentum != usual.outer_momentum)
-        return "";
-    return std::string(method.name) +
-           " has the outer settings of its paper, with which several peers can train a worse model than one. "
-           "outer_optimizer=\"auto\" (pcclOuterAuto) needs no tuning";
 }
 
 std::string warning(const pcclTrainerConfig_t &c) {

@@ -26,8 +26,11 @@ template <> struct Growing<pcclTrainerStatus_t> {
 
 namespace train {
 
-/// Sets all fields to the defaults of a method. False if the method does not exist.
+/// Sets all fields to the defaults of a method, with the outer settings of its paper. False if the method does not exist.
 bool set_defaults(pcclTrainerConfig_t &config, const pcclMethod_t &method);
+
+/// Marks the outer optimizer, its rate and its momentum as not set, so that read_config() can see which ones the program sets.
+void leave_outer_step_open(pcclTrainerConfig_t &config);
 
 /// The failure for a method that does not exist.
 Status unknown_method(const pcclMethod_t &method);
@@ -37,9 +40,6 @@ Status read_config(const pcclTrainerConfig_t *config, pcclTrainerConfig_t &out);
 
 /// The settings that must be the same at all peers, as text of at most 1000 bytes.
 std::string describe(const pcclTrainerConfig_t &config);
-
-/// A line that recommends pcclOuterAuto to a program that has left the outer settings at their defaults; otherwise "".
-std::string advice(const pcclTrainerConfig_t &config);
 
 /// A warning about settings that have no effect, or with which training is likely to diverge; "" if there is none.
 std::string warning(const pcclTrainerConfig_t &config);

@@ -27,8 +27,6 @@ Status Trainer::make(const pcclTrainerConfig_t &config, std::unique_ptr<Collecti
     PCCL_TRY(made->open());
     out = std::move(made);
     if (const std::string words = warning(config); !words.empty()) pcclLogWarning(words.c_str());
-    static std::atomic<bool> advised{false};  // one line for each process
-    if (const std::string words = advice(config); !words.empty() && !advised.exchange(true)) pcclLogWarning(words.c_str());
     return {};
 }
 

@@ -110,6 +110,7 @@ pcclResult_t pcclTrainerConfigInitSized(pcclTrainerConfig_t *config, size_t stru
     return run([&]() -> Status {
         pcclTrainerConfig_t whole;
         if (!set_defaults(whole, method)) return unknown_method(method);
+        leave_outer_step_open(whole);
         return write_defaults(whole, config, struct_size);
     });
 }
@@ -210,11 +211,11 @@ pcclResult_t pcclTrainerEndRound(pcclTrainer_t *trainer, pcclTrainerStatus_t *st
 }
 
 pcclResult_t pcclTrainerFinish(pcclTrainer_t *trainer, pcclTrainerStatus_t *status) {
-    return reporting(trainer, status, [](Trainer &t) { return t.finish(); });
+    return reporting(trainer, status, [](Trainer &t) { return t.finish(true); });
 }
 
 pcclResult_t pcclTrainerFinishWithLastRound(pcclTrainer_t *trainer, pcclTrainerStatus_t *status) {
-    return reporting(trainer, status, [](Trainer &t) { return t.finish(true); });
+    return pcclTrainerFinish(trainer, status);
 }
 
 pcclResult_t pcclTrainerClose(pcclTrainer_t *trainer) {

@@ -50,7 +50,9 @@ template <> struct EnumLimit<LoopEnd> { static constexpr unsigned value = 3; };
 
 template <class V> void visit(V &v, RunStep &m) { v(m.outer, m.inner); }
 template <class V> void visit(V &v, RunRecord &m) { v(m.lineage, m.name, m.length, m.furthest, m.state, m.rollbacks); }
-template <class V> void visit(V &v, RunEntry &m) { v(m.record, m.rollback, m.displaced_by, m.reached, m.founding, m.experiment); }
+template <class V> void visit(V &v, RunEntry &m) {
+    v(m.record, m.rollback, m.displaced_by, m.reached, m.founding, m.experiment, m.saved_step);
+}
 template <class V> void visit(V &v, RunOrder &m) { v(m.kind, m.number, m.step); }
 template <class V> void visit(V &v, Lineage &m) { v(m.id, m.founding, m.rollbacks); }
 template <class V> void visit(V &v, StateClaim &m) {

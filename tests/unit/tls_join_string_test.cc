@@ -104,6 +104,8 @@ TEST(JoinString, ErrorNeverContainsTheKey) {
 TEST(JoinStringFile, IsReadToItsFirstLine) {
     const PrivateFolder folder;
     EXPECT_EQ(must(read_join_file(folder.write("one", "\n  \n \tpccl://host \r\nsecond\n"))), "pccl://host");
+    EXPECT_EQ(must(read_join_file(folder.write("returns", "# a comment\rpccl://host\r"))), "pccl://host");
+    EXPECT_EQ(must(read_join_file(folder.write("output", "Type:\n  pccl-run --master 'pccl://host' -- x\n"))), "pccl://host");
     EXPECT_EQ(must(read_join_file(folder.write("two", "pccl://host"))), "pccl://host");
 }
 

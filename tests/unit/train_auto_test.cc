@@ -1,5 +1,6 @@
 // pcclOuterAuto: its rule against a reference, a peer that is alone, and outliers.
 #include <cmath>
+#include <functional>
 #include <numeric>
 #include <random>
 
@@ -315,12 +316,32 @@ TEST(Auto, SumOfSquaresHasTheBitsOfADevice) {
     }
 }
 
-TEST(Auto, IsRecommendedAndNamesUnusedSettings) {
+TEST(Auto, IsTheDefaultWithoutAnOuterSetting) {
+    const auto chosen = [](
+                            pcclMethod_t method, const std::function<void(pcclTrainerConfig_t &)> &change = [](auto &) {}) {
+        pcclTrainerConfig_t given;
+        pcclTrainerConfig_t read;
+        EXPECT_EQ(pcclTrainerConfigInit(&given, method), pcclSuccess);
+        change(given);
+        EXPECT_TRUE(read_config(&given, read));
+        return read;
+    };
+    for (const pcclMethod_t method : {pcclMethodDiLoCo, pcclMethodAsyncDiLoCo, pcclMethodEagerDiLoCo, pcclMethodStreamingDiLoCo,
+                                      pcclMethodCO2, pcclMethodSparse, pcclMethodGossip, pcclMethodAutoDiLoCo}) {
+        EXPECT_EQ(chosen(method).outer_optimizer, pcclOuterAuto) << method;
+        EXPECT_EQ(warning(chosen(method)), "") << method;
+    }
+    const pcclTrainerConfig_t paper = chosen(pcclMethodDiLoCo, [](auto &c) { c.outer_learning_rate = 0.7F; });
+    EXPECT_EQ(paper.outer_optimizer, pcclOuterNesterov);
+    EXPECT_EQ(paper.outer_momentum, 0.9F);
+    EXPECT_EQ(chosen(pcclMethodCO2, [](auto &c) { c.clip_momentum = 1.0F; }).outer_optimizer, pcclOuterHeavyBall);
+}
+
+TEST(Auto, NamesUnusedSettings) {
     pcclTrainerConfig_t config;
     set_defaults(config, pcclMethodCO2);
-    EXPECT_THAT(advice(config), HasSubstr("\"auto\""));
     config.outer_optimizer = pcclOuterAuto;
-    EXPECT_EQ(advice(config) + warning(config), "");
+    EXPECT_EQ(warning(config), "");
     config.outer_learning_rate = 0.5F;
     EXPECT_THAT(warning(config), HasSubstr("does not use `outer_learning_rate`"));
 }

@@ -42,7 +42,7 @@ VARIABLES = dict(
     PCCL_FIXED_ORDER=Variable("0", "1: measured rates never change the order of sums.", "fixed_order"),
     PCCL_SHARE=Variable("", "The folder with the settings and notes of `pccl-run --share`, which sets the variable."),
     PCCL_OLD_RUN=Variable(
-        "", "`load` or `ignore`: what to do with [an autosave in doubt](callbacks.md#which-autosave-a-program-loads)."
+        "", "`load` or `ignore`: what to do with [an earlier run in doubt](callbacks.md#which-autosave-a-program-loads)."
     ),
     PCCL_JOB_ID=Variable(
         "that of SkyPilot or Slurm", "Identifies a job across its restarts, so that it loads its own finished autosave."

@@ -80,7 +80,7 @@ public:
     bool has_missed_end() const { return read_file(path() + kOutcomeFile).ends_with(kMissedRunsEnd); }
     const std::string &folder() const { return folder_; }
     /// The cause for which PCCL has stopped the program, and would stop it again; or "". Only the Python package writes it.
-    std::string refusal() const { return read_file(path() + ".refused"); }
+    std::string refusal() const { return read_file(path() + kRefusedFile); }
     bool has_run_finished() const { return ::access((path() + kFinishedFile).c_str(), F_OK) == 0; }
 
 private:

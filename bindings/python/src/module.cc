@@ -13,12 +13,30 @@
 #include "peer/trace/leave_signal.h"
 #include "runtime.h"
 #include "system/process.h"
+#include "tls/keys.h"
 #include "trainer.h"
 #include "view.h"
 
 namespace pccl_python {
 
 namespace {
+
+template <class T> T value_of(const pccl::Result<T> &result) {
+    if (!result) throw nb::value_error(result.error().what.c_str());
+    return *result;
+}
+
+/// A key for one exchange of a secret over a channel that others can read.
+void bind_key(nb::module_ &module) {
+    using pccl::tls::PrivateKey;
+    const auto bytes_of = [](const pccl::tls::Der &der) { return nb::bytes(der.data(), der.size()); };
+    nb::class_<PrivateKey>(module, "Key")
+        .def(nb::new_([] { return value_of(PrivateKey::generate()); }))
+        .def_prop_ro("public", [=](const PrivateKey &key) { return bytes_of(key.public_key()); })
+        .def("secret_with", [=](const PrivateKey &key, const nb::bytes &other) {
+            return bytes_of(value_of(key.secret_with({static_cast<const std::byte *>(other.data()), other.size()})));
+        });
+}
 
 /// See pcclSetDeviceMemoryHook.
 void empty_cache_of_pytorch(void *) {
@@ -191,6 +209,7 @@ NB_MODULE(_pccl, module) {
     bind_master(module);
     bind_trainer(module);
     bind_log(module);
+    bind_key(module);
     module.def("constants", &constants);
     module.def("watch_leave_signal", &pccl::peer::watch_leave_signal, nb::arg("leave_file"));
     module.def("note_leave_signal", &pccl::peer::note_leave_signal);

@@ -1,6 +1,7 @@
 // Makes a Trainer from the settings of a method, and tells their defaults. See trainer.h.
 #include <nanobind/stl/string.h>
 
+#include "train/config.h"
 #include "train/python_calls.h"
 #include "trainer.h"
 
@@ -60,7 +61,7 @@ pccl::train::FrozenParameters frozen_of(const nb::object &entries) {
 /// The library's defaults for a method, by the names of pcclTrainerConfig_t: signatures in Python must equal them.
 nb::dict trainer_defaults(int method) {
     pcclTrainerConfig_t c;
-    check(pcclTrainerConfigInit(&c, enumerator<pcclMethod_t>(method)), "pcclTrainerConfigInit");
+    if (!pccl::train::set_defaults(c, enumerator<pcclMethod_t>(method))) throw nb::value_error("unknown method");
     nb::dict all;
     all["sync_every"] = c.sync_every;
     all["outer_optimizer"] = static_cast<int>(c.outer_optimizer);

@@ -12,6 +12,7 @@
 #include "device/copy.h"
 #include "train/adaptive/adaptive_trainer.h"
 #include "train/adaptive/sample_words.h"
+#include "train/run/runner_files.h"
 
 namespace pccl::train {
 namespace {
@@ -149,9 +150,10 @@ Status AdaptiveTrainer::follow_samples(const SyncVerdict &own, adaptive::Verdict
     if (!epochs_->slot()) return Error{pcclMasterConnectionFailed, "the members have continued without this peer"};
     state_.counters.run.model_steps = std::max(state_.counters.run.model_steps, epochs_->account().done());
     if (deal.given_up != 0) {
-        warn("samples", 0,
-             "this epoch leaves out " + std::to_string(deal.given_up) + " samples, because their steps were lost three times. " +
-                 "One of them can be invalid. Check the data and the learning rate");
+        return refusal(collectives_->leave_file(),
+                       "the training cannot continue: the steps with " + std::to_string(deal.given_up) +
+                           " samples have failed three times, from place " + std::to_string(deal.first_given_up) +
+                           " of this epoch's order on. One of them can be invalid. Check the data and the learning rate");
     }
     verdict.request_step = adaptive::kAnyStep;
     verdict.has_all_steps = deal.ends_epoch;

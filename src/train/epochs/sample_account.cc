@@ -134,10 +134,12 @@ void SampleAccount::settle(Slot &slot, SampleReport &report, bool is_sound, Deal
     Ranges kept = cut_head(slot.queue, report.kept);
     free_.insert(free_.end(), slot.queue.begin(), slot.queue.end());
     for (SampleRange range : cut_head(kept, report.lost)) {
-        if (is_sound && ++range.strikes == kMostStrikes)
+        if (is_sound && ++range.strikes == kMostStrikes) {
+            if (deal.given_up == 0) deal.first_given_up = range.first % data_.samples;
             deal.given_up += range.count;
-        else
+        } else {
             free_.push_back(range);
+        }
     }
     const std::uint64_t settled = std::max(report.lost, report.whole);
     cut_head(kept, settled - report.lost);

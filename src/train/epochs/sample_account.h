@@ -96,8 +96,9 @@ public:
         std::vector<std::uint64_t> quotas;
         /// The number of samples of the present epoch on which no program has trained.
         std::uint64_t unused = 0;
-        /// The number of samples that this epoch now leaves out, because they have reached kMostStrikes.
+        /// The number of samples that have now reached kMostStrikes. The training cannot continue without them.
         std::uint64_t given_up = 0;
+        std::uint64_t first_given_up = 0;  ///< the place of the first of those samples in its epoch
         bool ends_epoch = false;
     };
 

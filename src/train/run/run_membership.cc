@@ -103,6 +103,7 @@ Status RunMembership::join(SyncResult &result, bool usable) {
     if (is_final) PCCL_TRY(report_final_state());
     for (;;) {
         if (!collectives_.connected()) PCCL_TRY(connect(collectives_.clock().now() + limit));
+        PCCL_TRY(await_saved_state(limit));
         PCCL_TRY(check_run_is_open());
         PCCL_TRY(check_directory());
         if (options_.founder_leads && collectives_.world() == 1) revision_ = std::max<std::uint64_t>(revision_, 1);
@@ -213,6 +214,7 @@ Status RunMembership::await_quorum(SyncResult &result) {
             const bool old_ring_stays = outcome.code() == pcclTooFewPeers || outcome.code() == pcclTopologyOptimizationFailed;
             if (!outcome && !old_ring_stays) return outcome;
         }
+        if (unsynchronized_) PCCL_TRY(check_is_same_training());
         outcome = unsynchronized_ ? agree_on_state(result) : Status{};
         bool waits = outcome.code() == kMembersAwaited;
         if (!joins || (!outcome && !waits)) return outcome;
@@ -316,12 +318,6 @@ Status RunMembership::offer(pcclSharedStateSyncStrategy_t strategy, SyncResult &
     result.synchronized = true;
     result.newcomer |= newcomer_;
     result.founded |= newcomer_ && (founding_ || world_ == 1);
-    if (origin_ != Standing::member && others_have_trained_more_ && options_.name == 0) {
-        pcclLogWarning(("training " + std::to_string(trainings_before_ + 1) +
-                        " of this program has joined a later training of another. If they differ, as folds do, they are mixed "
-                        "now. Give each training a `name`")
-                           .c_str());
-    }
     if (newcomer_) note_synchronized(sync.claim, sync.agreed, founding_ || world_ == 1);
     continues_ = true;
     newcomer_ = founding_ = unsynchronized_ = false;

@@ -12,6 +12,7 @@
 #include "base/leave_file.h"
 #include "base/lineage.h"
 #include "base/read_file.h"
+#include "base/result.h"
 #include "system/files.h"
 
 namespace pccl::train {
@@ -71,6 +72,12 @@ inline bool is_restarted_in(const std::string &leave_file, const RunNews &news, 
     }
     return !has_joined &&
            has_ended_within(news, std::chrono::system_clock::now() - LeaveTime(std::chrono::milliseconds(began_ms)));
+}
+
+/// Returns an error after which pccl-run does not start the program again.
+inline Error refusal(const std::string &leave_file, const std::string &cause) {
+    if (!leave_file.empty() && read_file(leave_file + kRefusedFile).empty()) append_line(leave_file + kRefusedFile, cause);
+    return {pcclInvalidUsage, cause};
 }
 
 inline void note_run_finished(const std::string &leave_file) { append_line(leave_file + kFinishedFile, "finished"); }

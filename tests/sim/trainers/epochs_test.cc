@@ -200,13 +200,17 @@ TEST(Epochs, OneWitnessGuardsAnUnusedFragment) {
     }
 }
 
-TEST(Epochs, InvalidSampleIsGivenUpWithAWarning) {
+TEST(Epochs, InvalidSampleStopsTheRunAndIsNamed) {
     for (const std::uint32_t peers : {1U, 3U}) {
         Fleet fleet(
             {.machines = std::vector<Machine>(peers), .samples = 600, .epochs = 1, .invalid_place = 77, .min_peers = peers});
         fleet.run();
-        EXPECT_NE(fleet.log.find("this epoch leaves out"), std::string::npos) << fleet.log;
-        EXPECT_GT(std::ranges::count_if(fleet.of(0).w, [](float mark) { return mark > 1e-4F; }), 4 * 560);
+        for (const Program &one : fleet.programs) {
+            ASSERT_FALSE(one.outcome) << fleet.log;
+            const std::string what = one.outcome.what();
+            ASSERT_NE(what.find("have failed three times, from place "), std::string::npos) << what;
+            EXPECT_LE(std::stoul(what.substr(what.find("place ") + 6)), 77U) << what;
+        }
     }
 }
 

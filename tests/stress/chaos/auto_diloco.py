@@ -44,7 +44,8 @@ class AutoDiLoCo(Chaos):
     def check_history(self):
         for (step, (_, before)), (later, (_, after)) in itertools.pairwise(sorted(self.states.items())):
             rises = [new - old for old, new in zip(before, after, strict=True) if new != old]
-            if len(rises) > later - step or min(rises, default=0) < 0:
+            # A member that was alone can put its deferred steps into all fragments with one outer step.
+            if later - step < len(rises) < len(before) or min(rises, default=0) < 0:
                 self.wrong.append(f"the heights are {before} after outer step {step}, and {after} after outer step {later}")
 
     def calm(self):

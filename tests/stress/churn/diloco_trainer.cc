@@ -55,6 +55,7 @@ void report_outer_step(const pcclTrainer_t *trainer, std::uint64_t number) {
     pcclTrainerConfig_t method{};
     tools::require("pcclTrainerConfigInit", pcclTrainerConfigInit(&method, pcclMethodAsyncDiLoCo));
     method.sync_every = kInnerSteps;
+    method.outer_optimizer = pcclOuterSgd;
     method.min_peers = 2;
     std::vector<float> parameters(kParameters, 1.0F);
     const pcclTensorInfo_t tensor{"weights", parameters.data(), parameters.size(), pcclFloat, pcclDeviceCpu, false};

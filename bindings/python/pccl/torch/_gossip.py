@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 class Gossip(Trainer):
     """Sends each peer's model to neighbours every `sync_every` inner steps and mixes received models into its own. There is no
     average of all peers, and models differ between peers. Duan et al. 2024.
-    Its only `outer_optimizer` is "auto", with which more peers gain far more."""
+    `outer_optimizer="sgd"` selects the paper's gossip, which has no outer step. More peers gain far less with it."""
 
     _METHOD = Method.GOSSIP
 

@@ -40,7 +40,7 @@ def _train(peer: int, master: str, device: torch.device, settings: dict[str, Any
         communicator.connect()
         founded.set()
         named = [(f"w{number}", parameter) for number, parameter in enumerate(model)]
-        with DiLoCo(named, communicator=communicator, sync_every=2, min_peers=2, outer_optimizer="auto", **settings) as trainer:
+        with DiLoCo(named, communicator=communicator, sync_every=2, min_peers=2, **settings) as trainer:
             for _ in range(_STEPS):
                 for parameter in model:
                     target = torch.randn(parameter.shape, generator=random).to(parameter.dtype).to(device)

@@ -46,7 +46,7 @@ class Island(OfThisProcess):
     `torch.distributed.init_process_group`:
 
         with pccl.torch.Island() as island:
-            with pccl.torch.DiLoCo(fully_shard(model), island=island, outer_optimizer="auto") as diloco:
+            with pccl.torch.DiLoCo(fully_shard(model), island=island) as diloco:
                 ...
 
     `master` is the run's. The island is all processes of torch.distributed: shards of one model, or as `mesh` says, which has one
@@ -105,7 +105,7 @@ class Island(OfThisProcess):
         self._leaders = self._group_of(grid[0])
         self._readers = self._group_of(grid[0]) if self.parts > 1 else None
         self._stage: Any = None  # of a pipeline
-        self._doubt = ""  # why the replicas can be something else
+        self._doubts_replicas = False  # they can be something else, such as stages
         # All processes make all groups, in the same order.
         self._replicas = [self._group_of(grid[:, part]) for part in range(self.parts if self.replicas > 1 else 0)]
         self._leader = int(grid[0, self.part])

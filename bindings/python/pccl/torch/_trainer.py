@@ -231,14 +231,14 @@ class Trainer(OfThisProcess):
         """As `step`, and ends the round here with as many steps as it had. Needs `weighted`."""
         return self._role.step(seconds(timeout), ends_round=True)
 
-    def finish(self, *, last_round: bool = False, timeout: float | None = None) -> TrainerStatus:
+    def finish(self, *, last_round: bool = True, timeout: float | None = None) -> TrainerStatus:
         """Ends training: averages in flight are applied, and the model's parameters become the outer ones, the same at all peers that
         finish at the same step. This peer then leaves the run, unless the program had connected the communicator, or `leave` is False:
         status, outer_parameters and save still work.
 
-        The inner steps since the last outer step are discarded. With `last_round` they are averaged in a last, short round, for which
-        the call waits until the other members have finished too or have ended their round. Gossip and PushSum then give all peers that
-        finish at this step the mean of their models.
+        The inner steps since the last outer step are averaged in a last, short round, for which the call waits until the other members
+        have finished too or have ended their round. Gossip and PushSum then give all peers that finish at this step the mean of their
+        models. `last_round=False` discards those steps instead.
 
         Raises Unfinished if this peer has left the run. Within a `with` block, the end of the block raises it instead."""
         limit, averages = seconds(timeout), flag(last_round, "last_round")

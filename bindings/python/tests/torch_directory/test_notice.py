@@ -230,8 +230,11 @@ def test_checkpoint_stays_while_a_newcomer_reads_it(tmp_path, monkeypatch):
 
 def test_slips_with_a_directory_are_named(tmp_path, monkeypatch, capfd):
     monkeypatch.chdir(tmp_path)
-    with pytest.warns(UserWarning, match="is a local folder, because a Path has lost a slash of s3://"):
+    with pytest.raises(ValueError, match="is a local folder, because a Path has lost a slash of s3://"):
         alone(directory := pathlib.Path(os.path.abspath("s3://bucket")), 3)
+    directory.mkdir(parents=True)
+    with pytest.warns(UserWarning, match="is a local folder"):
+        alone(directory, 3)
     (tmp_path / "new").mkdir()
     folders(directory)[-1].rename(tmp_path / "new/good")
     assert alone(tmp_path / "new", 0).first == 0

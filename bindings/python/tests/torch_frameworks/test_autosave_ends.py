@@ -3,8 +3,10 @@
 import contextlib
 import glob
 import os
+import shutil
 import threading
 import time
+import types
 
 import lightning
 import pccl.torch
@@ -12,6 +14,7 @@ import pytest
 import torch
 import transformers
 from pccl.torch._frameworks import _autosave_folder
+from saving import pace
 from torch.utils import data
 from world import until
 
@@ -192,3 +195,18 @@ def test_late_machine_trains_no_second_model(train, tmp_path, monkeypatch):
         assert [steps("first"), steps("late"), steps("other experiment", rate=0.02)] == [EPOCH, 0, EPOCH]
         monkeypatch.setenv("PCCL_OLD_RUN", "ignore")
         assert steps("once more", rate=0.02) == EPOCH
+
+
+def test_autosaves_give_way_to_the_programs_own_checkpoints(train, tmp_path, monkeypatch):
+    def disk_usage(_):
+        """The disk is full as long as it has an autosave."""
+        return types.SimpleNamespace(total=1 << 30, free=0 if glob.glob(f"{tmp_path}/_pccl/*/0*/*") else 1 << 30)
+
+    monkeypatch.setattr(shutil, "disk_usage", disk_usage)
+    pace(monkeypatch, 0)
+    found = []
+    net = Net(lambda _: found.append(disk_usage(None).free == 0))
+    with pccl.MasterNode("127.0.0.1:0") as master:
+        master.run()
+        train(net, str(tmp_path), master, lambda step: -step, epochs=2)
+    assert any(found) and disk_usage(None).free > 0

@@ -97,7 +97,7 @@ def test_each_patch_is_undone_and_its_missing_name_is_reported(master, tmp_path,
             warnings.simplefilter("error")
             for kind in (one for one in type(owner).__mro__ if row.name in vars(one)):
                 patch.delattr(kind, row.name)
-            with pytest.raises(RuntimeError if row.is_required else RuntimeWarning, match=f"cannot find {row} in"):
+            with pytest.raises(RuntimeError, match=f"cannot find {row} in"):
                 table.apply(row.stage, trainer, mock.Mock())
 
 
@@ -117,7 +117,7 @@ def test_trainer_can_show_callbacks_another_model_and_other_arguments(master, tm
 def test_missing_name_of_transformers_is_reported(master, tmp_path, monkeypatch):
     WithTransformers(tmp_path, {"master": master}, save_every=6).train()
     monkeypatch.setattr(_transformers_private, "_CHECKPOINT", "renamed")
-    with pytest.warns(RuntimeWarning, match="cannot find the variable 'renamed'.*resumes without its outer state"):
+    with pytest.raises(RuntimeError, match="cannot find the variable 'renamed'.*cannot find the checkpoint"):
         WithTransformers(tmp_path, {"master": master}).train(resume=6)
 
 

@@ -43,7 +43,7 @@ SAMPLE = (
 )
 # These messages need no action, except the last, which busy cores can make true.
 NO_WARNINGS = re.compile(
-    "AutoDiLoCo plans|has loaded the checkpoint|moving average|only a shard|export_each_save|that train together|"
+    "AutoDiLoCo plans|has loaded the checkpoint|export_each_save|that train together|"
     "joined, so|the machines divide the gradient accumulation|cannot help much"
 )
 
@@ -254,7 +254,7 @@ def check(fleet):
         if (choice.event, choice.store) == ("late", "shared"):  # a member can export while the newcomer loads
             lines = [line for line in lines if "and stays until the run has passed" not in line]
         if choice.length == "accumulated" and (choice.model == "bfloat16" or choice.machine not in ("single", "ddp")):
-            lines = [line for line in lines if "cannot check that for gradients that are sharded" not in line]
+            lines = [line for line in lines if "cannot check if that is sharded" not in line]
         assert validated and [line for line in lines if not NO_WARNINGS.search(line)] == []
 
 

@@ -85,9 +85,11 @@ def with_transformers(net, folder, accumulation, settings, ends_epochs=False):
     callbacks = [Hooks(), pccl.torch.TransformersCallback(autosave=False, **settings)]
     trainer = transformers.Trainer(net, arguments, train_dataset=ROWS, callbacks=callbacks)
     net.step = lambda: trainer.state.global_step
+    trainer.floating_point_ops = lambda inputs: 1000
     trainer.train()
     # The batches of others are counted in whole steps, so a machine's short last step in each epoch makes an error of one step.
     assert trainer.state.num_input_tokens_seen == pytest.approx(2 * 5 * len(ROWS), abs=3 * 5 * BATCH * accumulation)
+    assert trainer.state.total_flos == pytest.approx(2 * len(ROWS) * 1000 / BATCH, abs=3000 * accumulation)
     return [seen]
 
 

@@ -1,5 +1,6 @@
 """A peer observes how its program divides data, steps schedulers and keeps state, and warns if its counts are wrong."""
 
+import contextlib
 import itertools
 import time
 import types
@@ -111,21 +112,19 @@ def test_skipped_steps_show_no_warning_again():
 
 
 @pytest.mark.parametrize("ahead", [1, 16])
-def test_loop_that_takes_batches_ahead_is_told_both_counts(master, recwarn, ahead):
+def test_loop_that_takes_batches_ahead_is_stopped(master, ahead):
     optimizer = torch.optim.SGD((model := nn.Linear(1, 1)).parameters())
-    with Participant(model, optimizer=optimizer, loader=range(320), epochs=2, master=master) as peer:
+    stop = pytest.raises(ValueError, match="this peer counts 20 steps in an epoch, and its program alone would have 320")
+    peer = Participant(model, optimizer=optimizer, loader=range(320), epochs=2, master=master)
+    with stop if ahead > 1 else contextlib.nullcontext(), peer:
         batches = peer.batches()
         while taken := list(itertools.islice(batches, ahead)):
             for _ in taken:
                 peer.step()
-        until(lambda: ahead == 1 or "warning: steps in an epoch alone" in str(pccl.read_status(master)))
-    words = [str(one.message) for one in recwarn if "program alone" in str(one.message)]
-    assert [one.partition(". ")[0] for one in words] == [
-        "this peer counts 20 steps in an epoch, and its program alone would have 320"
-    ] * (ahead > 1)
+    assert (peer.steps == 640) == (ahead == 1)
 
 
-def test_scheduler_that_the_peer_cannot_move_is_named(master, recwarn):
+def test_scheduler_that_the_peer_cannot_move_is_named(master):
     class Stuck(torch.optim.lr_scheduler.LinearLR):
         def step(self, is_of_program=False):
             if is_of_program or self.last_epoch < 0:
@@ -133,17 +132,21 @@ def test_scheduler_that_the_peer_cannot_move_is_named(master, recwarn):
 
     def live():
         own = Stuck(optimizer := torch.optim.SGD((model := nn.Linear(1, 1)).parameters()))
-        with Participant(
-            model, optimizer=optimizer, scheduler=own, loader=range(200), epochs=1, master=master, min_peers=3
-        ) as peer:
+        with Participant(model, optimizer=optimizer, scheduler=own, loader=range(200), epochs=1, master=master) as peer:
             for _ in peer.batches():
-                time.sleep(0.005)
+                time.sleep(0.02)
                 optimizer.step()
                 own.step(True)
                 peer.step()
 
-    all_at_once(live, live, live)
-    assert any("steps of a scheduler, and its program alone would have" in str(one.message) for one in recwarn)
+    def cause():
+        try:
+            live()
+        except ValueError as error:
+            return str(error)
+        return ""
+
+    assert any("steps of a scheduler, and its program alone would have" in one for one in all_at_once(cause, cause, cause))
 
 
 def test_state_with_any_names_recovers():

@@ -149,18 +149,21 @@ def test_final_iterates_are_kept_in_any_order_of_loading(master):
         assert list(train(0, order, min_peers=1)[:2]) == final, [name for name, _ in order]
 
 
-def test_peer_without_the_final_model_is_warned(master):
+def restart_or_exit(master, rank, saved):
+    try:
+        return train_to_the_end(master, rank, saved)[0]
+    except pccl.torch.Unfinished as error:
+        return error.code
+
+
+def test_peer_without_the_final_model_does_not_export(master):
     (*_, saved), _ = both(lambda rank: train_to_the_end(master, rank))
-    with pytest.warns(UserWarning, match="can end without the final model") as warned:
-        kept, _ = both(lambda rank: train_to_the_end(master, rank, () if rank else saved))
-    assert kept[0] == 20 and len(warned) == 1
+    assert list(both(lambda rank: restart_or_exit(master, rank, () if rank else saved))) == [20, 69]
 
 
 def test_constant_tensor_does_not_count_as_the_final_model(master):
     (*_, saved), _ = both(lambda rank: train_to_the_end(master, rank))
-    with pytest.warns(UserWarning, match="can end without the final model") as warned:
-        kept, _ = both(lambda rank: train_to_the_end(master, rank, as_of_2_3_0(saved)[rank:]))
-    assert kept[0] == 20 and len(warned) == 1
+    assert list(both(lambda rank: restart_or_exit(master, rank, as_of_2_3_0(saved)[rank:]))) == [20, 69]
 
 
 def test_longer_run_continues_although_an_empty_peer_is_first(master):

@@ -453,6 +453,32 @@ def _restart(rank: int, store: Any) -> None:
     assert len(names) == 2, "Gloo gets new keys at each start"
 
 
+def test_join_string_does_not_cross_the_store_in_clear() -> None:
+    assert in_processes(2, _listen_to_store, size=0) == [0, 0]
+
+
+def _listen_to_store(rank: int, store: Any) -> None:
+    written = []
+
+    class Tapped(dist.Store):
+        def set(self, key: str, value: Any) -> None:
+            written.append(value if isinstance(value, bytes) else value.encode())
+            store.set(key, value)
+
+        def multi_set(self, keys: list[str], values: list[Any]) -> None:
+            list(map(self.set, keys, values))
+
+        get, add, check, multi_get = store.get, store.add, store.check, store.multi_get
+
+    from pccl.torch._process_group._meeting import Meeting
+
+    joined = []
+    Meeting(Tapped(), rank, 2, [], LIMIT, bool).hold("", False, [], lambda master, *_: joined.append(master) or "")
+    store.set(f"joined {rank}", secret := joined[0].rpartition(".")[2])
+    assert store.get(f"joined {1 - rank}").decode() == secret and len(secret) == 22
+    assert written and not any(secret.encode() in value for value in written)
+
+
 def test_accelerate_keeps_the_name() -> None:
     pytest.importorskip("accelerate")
     assert in_processes(2, _accelerate) == [0, 0]

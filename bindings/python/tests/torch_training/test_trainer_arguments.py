@@ -62,8 +62,8 @@ def test_signature_has_every_default_of_the_library(method):
     for name, parameter in parameters.items():
         assert parameter.kind is not inspect.Parameter.VAR_KEYWORD
         assert name == "parameters" or f" {name}: " in method.__doc__
-        if (method._METHOD, name) == (Method.GOSSIP, "outer_optimizer"):  # it ignores all but "auto"
-            assert parameter.default is None and defaults[name] != OuterOptimizer.AUTO
+        if name == "outer_optimizer":  # it depends on the other settings
+            assert parameter.default is None
         elif name not in NOT_IN_C:
             expected = defaults[C_NAMES.get(name, name)] / (1000 if name.endswith("_s") else 1)
             assert parameter.default == pytest.approx(expected), name

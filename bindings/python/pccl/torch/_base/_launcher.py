@@ -38,6 +38,14 @@ def refusal[E: Exception](error: E) -> E:
     return error
 
 
+def old_run() -> str:
+    """Returns the user's answer about an earlier run that may or may not fit the program: "load", "ignore" or an empty string."""
+    word = os.environ.get("PCCL_OLD_RUN", "").strip().lower()
+    if word not in ("", "load", "ignore"):
+        raise refusal(ValueError(f"invalid argument: PCCL_OLD_RUN is {word!r}. Set it to load or ignore"))
+    return word
+
+
 def ended_epoch_early(how: str) -> ValueError:
     return refusal(
         ValueError(

@@ -29,7 +29,8 @@ SETTINGS = {
     "outer_lr": Setting("outer_learning_rate", "Learning rate of the outer optimizer."),
     "outer_momentum": Setting("outer_momentum", "Momentum of the outer optimizer, 0 to below 1."),
     "outer_optimizer": Setting(
-        "outer_optimizer", '"auto" (recommended, and the only one of Gossip), "sgd", "heavy_ball" or "nesterov".'
+        "outer_optimizer",
+        '"auto", "sgd", "heavy_ball" or "nesterov". None: "auto", or the paper\'s if you pass a setting that "auto" ignores.',
     ),
     "weighted": Setting("weighted", "Contributions count by `add_weight` (without it by their inner steps) instead of equally."),
     "round_s": Setting("round_ms", "Seconds after which a round ends before `sync_every` steps. Needs `weighted`. 0: never."),

@@ -12,6 +12,8 @@ from typing import Any
 
 import torch
 
+from .._base import _launcher
+from .._base._launcher import refusal
 from .._masters import layers_of
 from .._model import _tensors_of, _unwrapped, local_part
 from .._state._encoding import Aside, _type_of, decode, drop_unsaved, encode, items_of, refuse_unsent
@@ -56,6 +58,7 @@ class _NamedOptimizer:
         self._first = dict(enumerate(map(_settings_of, optimizer.param_groups)))
         self.kind = type(list(layers_of(optimizer))[-1]).__name__
         self.names: dict[int, str] = {}
+        self._waiting: dict[str, Any] = {}
 
     def _numbers(self, state: dict[str, Any]) -> dict[str, Any]:
         numbers = [number for group in state["param_groups"] for number in group["params"]]
@@ -71,17 +74,30 @@ class _NamedOptimizer:
         for number, group in enumerate(state["param_groups"]):
             changed = [key for key, one in _settings_of(group).items() if one != self._first.get(number, {}).get(key)]
             groups.append({key: group[key] for key in changed if key not in self._scheduled})
-        return state | {"state": {names.get(key, key): one for key, one in state["state"].items()}, "param_groups": groups}
+        states = self._waiting | {names.get(key, key): one for key, one in state["state"].items()}
+        return state | {"state": states, "param_groups": groups}
+
+    def _keep_for_later(self, states: dict[str, Any]) -> None:
+        """Keeps the states of parameters that the optimizer does not hold yet, and loads each once the program has added its
+        parameter."""
+        self._waiting = states
+        if states:
+            list(layers_of(self._optimizer))[-1].register_step_pre_hook(self._load_waiting)
+
+    def _load_waiting(self, *_: Any) -> None:
+        held = (self.names.get(id(one), "") for group in self._optimizer.param_groups for one in group["params"])
+        if self._waiting and not self._waiting.keys().isdisjoint(held):
+            own = self._optimizer.state_dict()
+            for name, number in self._numbers(own).items():
+                if name in self._waiting:
+                    own["state"][number] = self._waiting.pop(name)
+            self._optimizer.load_state_dict(own)
 
     def load_state_dict(self, saved: dict[str, Any]) -> None:
         if {"state", "param_groups"} <= (own := self._optimizer.state_dict()).keys():
             numbers = self._numbers(own)
-            if unheld := (saved["state"].keys() - numbers.keys()) & set(self.names.values()):
-                warnings.warn(
-                    f"the optimizer's saved state of '{min(unheld)}' is not loaded: it does not hold that parameter yet. "
-                    "Give it all parameters from the start, including frozen ones",
-                    stacklevel=2,
-                )
+            unheld = (saved["state"].keys() - numbers.keys()) & set(self.names.values())
+            self._keep_for_later({name: saved["state"][name] for name in unheld})
             for group, changes in zip(own["param_groups"], saved["param_groups"], strict=False):
                 for key, value in changes.items():
                     set_entry(group, key, value)
@@ -287,5 +303,12 @@ class Loading:
         for name, load in ({name: one.load_state_dict for name, one in self._objects._optimizers.items()} | loads).items():
             if name in self._trees:
                 load(self.decoded(name, self._others.get(name)))
+            elif name.startswith("registered.") and not _launcher.old_run():
+                raise refusal(
+                    ValueError(
+                        f"the checkpoint cannot be resumed: it has no state of {name}. Set PCCL_OLD_RUN=load to resume with "
+                        "that object's present state, or choose another checkpoint_dir"
+                    )
+                )
             else:
                 warnings.warn(f"the checkpoint has no state of {name}, which keeps its present one", stacklevel=2)

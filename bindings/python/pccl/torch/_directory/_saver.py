@@ -10,9 +10,11 @@ import dataclasses
 import functools
 import math
 import secrets
+import sys
 import threading
 import time
 import weakref
+import zlib
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
@@ -23,6 +25,7 @@ from ..._communicator import Communicator
 from ..._errors import PCCLError
 from ..._pccl import DirectoryFacts, Setup, StepReport
 from ..._serving import _tell
+from .._base import _launcher
 from .._base._groups import waiting_for
 from .._layouts._transfer import State
 from .._model import Mirror
@@ -74,6 +77,7 @@ class Saver:
         if isinstance(entry, Communicator) and (group := entry._arguments.get("peer_group")):
             url = f"{url.rstrip('/')}/group-{group}"
         check_is_no_url(url)
+        self._given_url = url
         self._store = open_store(url)
         self._role = role
         self._objects = objects
@@ -188,7 +192,14 @@ class Saver:
         is_remote = self._store.is_remote
         uploaded = self._store.written * is_remote
         upload_rate = bytes_per_s * is_remote
-        facts = DirectoryFacts(lineage=self._saved_lineage, data=self.data, uploaded=uploaded, bytes_per_s=upload_rate)
+        facts = DirectoryFacts(
+            lineage=self._saved_lineage,
+            data=self.data if self._saved_lineage else 0,
+            uploaded=uploaded,
+            bytes_per_s=upload_rate,
+            experiment=zlib.crc32(repr((sys.argv[1:], self._given_url, self.data)).encode(errors="replace")) + 1,
+            repeats=_launcher.old_run() == "ignore",
+        )
         self._role.set_up(Setup(directory=facts))
 
     def _follow(self, status: TrainerStatus) -> None:

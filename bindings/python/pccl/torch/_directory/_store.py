@@ -17,6 +17,7 @@ import warnings
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
+from .._base._launcher import refusal
 from .._base._locks import Attempt, Lock
 from ._job import in_parallel, note_progress
 
@@ -293,7 +294,7 @@ def _without_password(url: str) -> str:
 
 
 def check_is_no_url(given: str) -> None:
-    """Raises or warns if the path is a URL that has lost a slash, such as "s3:/bucket".
+    """Raises if the path is a URL that has lost a slash, such as "s3:/bucket". It only warns if such a folder exists already.
 
     `Path` and `os.path.abspath` do that. The checkpoints would then go into a local folder, and be lost with the machine."""
     import fsspec  # type: ignore[import-untyped]
@@ -301,8 +302,8 @@ def check_is_no_url(given: str) -> None:
     for slip in re.finditer(r"(?:^|/)(\w{2,}):/(?!/)", url := _without_password(given)):
         if slip[1] not in ("file", "local") and (slip.start() == 0 or slip[1] in fsspec.available_protocols()):
             words = f"checkpoint_dir {url} is a local folder, because a Path has lost a slash of {slip[1]}://"
-            if slip.start(1) == 0 and not os.path.exists(url):
-                raise ValueError(f"invalid argument: {words}. Pass the URL as a string")
+            if not os.path.exists(url):
+                raise refusal(ValueError(f"invalid argument: {words}. Pass the URL as a string, without abspath or resolve"))
             return warnings.warn(f"{words}. Pass the URL as a string, without abspath or resolve", stacklevel=5)
 
 

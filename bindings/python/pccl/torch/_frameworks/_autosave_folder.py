@@ -62,6 +62,8 @@ _OBSTACLES = {
 }
 _NOT_WANTED = Obstacle.NAMED_CHECKPOINT, Obstacle.REPLACED, Obstacle.DOUBT
 """The obstacles of an autosave that fits, and that the user has set aside."""
+_SHARE_OF_MODEL = 1 / 3
+"""The part of a checkpoint that the program's export needs. Adam's two moments alone take the rest."""
 
 
 class Stages:
@@ -121,7 +123,7 @@ def found_for_command(root: str) -> Found | None:
         stored = one.autosave.training
         is_edited = any(change.group == SOURCE for change in differences(stored, own))
         is_in_doubt = not one.autosave.is_stage and (not own.has_job_of(stored) if one.autosave.is_final else is_edited)
-        if one.autosave.is_replaced or (is_in_doubt and _doubt.answer() == "ignore"):
+        if one.autosave.is_replaced or (is_in_doubt and _launcher.old_run() == "ignore"):
             return False
         program = own.facts[PROGRAM]
         if is_one_of_several and program[LAUNCHED] == stored.facts.get(PROGRAM, {}).get(LAUNCHED) != "":
@@ -177,6 +179,8 @@ class AutosaveFolder:
         self._last_path: str | None = None
         """The path of the checkpoint that this training has loaded or saved last."""
         self._last_bytes = 0
+        self.is_writing = False
+        """Whether the checkpoint that the framework writes at present is an autosave."""
         self._reading = contextlib.ExitStack()
         """Holds the mark that protects the chosen checkpoint from removal until the framework has loaded it."""
         self._earlier: list[str] = []
@@ -209,7 +213,7 @@ class AutosaveFolder:
             are_samples_hidden=is_hidden,
             named=named,
             own_runs=self.team.first(_runner.own_runs),
-            trusts_old_run=self.team.first(_doubt.answer) == "load",
+            trusts_old_run=self.team.first(_launcher.old_run) == "load",
         )
         ordered = sorted(self._found, key=lambda one: (one.entry.progress, one.entry.head.get("time", 0)), reverse=True)
         return [(one, match(one.autosave, program)) for one in ordered]
@@ -252,7 +256,7 @@ class AutosaveFolder:
         `named` is the path of the checkpoint from which the user asks to resume."""
         previewed, named = self.team.first(lambda: (previewed or {}, named))
         verdicts = self._verdicts(previewed, named)
-        considered = (None,) if self.team.first(_doubt.answer) == "ignore" else (None, Obstacle.DOUBT)
+        considered = (None,) if self.team.first(_launcher.old_run) == "ignore" else (None, Obstacle.DOUBT)
         chosen, verdict = next((one for one in verdicts if one[1].obstacle in considered), (None, Verdict(None, [])))
         self._chosen = chosen
         if self._chosen and verdict.obstacle:
@@ -272,6 +276,7 @@ class AutosaveFolder:
             self._explain(*min(verdicts, key=lambda one: (one[0].autosave.is_final, len(one[1].differences))))
         self._earlier = self._earlier_stages()
         self._last_path = self.checkpoint
+        self._last_bytes = sum(self._chosen.entry.head["sizes"].values()) if self._chosen else 0
         stages.folders.append(os.path.realpath(run))
         if self._chosen and self.is_final:
             self.note_end(self._chosen.entry.head)
@@ -373,7 +378,7 @@ class AutosaveFolder:
     @property
     def repeats(self) -> bool:
         """Whether the program begins again on purpose: the user says so, or it has seen a finished run and differs from it."""
-        return self.team.first(_doubt.answer) == "ignore" or any(one.autosave.is_final for one in self._found)
+        return self.team.first(_launcher.old_run) == "ignore" or any(one.autosave.is_final for one in self._found)
 
     def check_is_other_run(self, lineage: int) -> None:
         """Raises if this program starts anew, but has joined a run (`lineage` is its id) that has already finished in this
@@ -432,6 +437,7 @@ class AutosaveFolder:
         store = self.catalogue.store
         head = self._head() | {"is_final": is_final, "position": position} | more
         self._last_path = None
+        self.is_writing = True
         kept = ""
 
         def attempt() -> None:
@@ -450,8 +456,37 @@ class AutosaveFolder:
             self._last_path = store.address(f"{kept}/{target}")
 
         # Only a single process can retry a write. If one of several fails, the others still wait in the framework's barrier.
-        self._disk_space.write("checkpoint", attempt) if self.team.size == 1 else attempt()
+        try:
+            self._disk_space.write("checkpoint", attempt) if self.team.size == 1 else attempt()
+        finally:
+            self.is_writing = False
+        if is_final and self.team.rank == 0:
+            self.make_room(store.root, _SHARE_OF_MODEL)
         return f"{store.url}/{kept}"
+
+    def make_room(self, path: str, share: float = 1.0) -> None:
+        """Deletes autosaves, even the last one, until `share` of an autosave's bytes fit at the local `path`."""
+        store = self.catalogue.store
+        if store.is_remote or not self._last_bytes:
+            return
+        # The program's own write has the more useful error.
+        with contextlib.suppress(OSError):
+            place = next(one for one in (pathlib.Path(path).absolute() / "file").parents if one.exists())
+            if place.stat().st_dev != os.stat(store.root).st_dev:
+                return
+            self._disk_space.make_for(size := round(share * self._last_bytes))
+            for one in [] if store.has_room(size) else self.catalogue.scan():
+                _tell(f"{store.url} is nearly full, so the autosave {one.folder} is deleted for the program's own files")
+                self.catalogue.remove(one.folder)
+                self._last_path = None
+
+    @property
+    def is_short_of_room(self) -> bool:
+        """Whether the disk lacks room for another autosave and for a checkpoint of that size."""
+        try:
+            return not self.catalogue.store.has_room(2 * self._last_bytes)
+        except OSError:
+            return False
 
     def _prepare(self) -> None:
         self._own_folder()

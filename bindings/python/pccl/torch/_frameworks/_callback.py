@@ -115,6 +115,18 @@ class Callback:
         if self._saves is not None:
             self._saves.save_if_due(*kinds)
 
+    def _make_room(self, path: str) -> bool:
+        """Lets the autosaves give way to a checkpoint of the program at `path`. Returns whether the disk is nearly full.
+
+        It needs no other process of the machine, because a program can save in only one of them."""
+        folder = self._autosave_folder
+        if folder is None or folder.is_writing:
+            return False
+        is_short = folder.is_short_of_room
+        if is_short and folder.team.rank == 0:
+            folder.make_room(path)
+        return is_short
+
     def _end_if_left(self) -> None:
         """Gives `pccl-run --share` a summary of the training, and ends the program if the peer has left the run early.
 

@@ -1,19 +1,8 @@
-"""Asks the user about an autosave that may or may not fit the program, and reads the answer from `PCCL_OLD_RUN`."""
+"""Asks the user about an autosave that may or may not fit the program."""
 
 from __future__ import annotations
 
-import os
-
-from .._base import _launcher
 from ._training import Difference, listed
-
-
-def answer() -> str:
-    """Returns "load" or "ignore", or an empty string if the user has not decided."""
-    word = os.environ.get("PCCL_OLD_RUN", "").strip().lower()
-    if word not in ("", "load", "ignore"):
-        raise _launcher.refusal(ValueError(f"invalid argument: PCCL_OLD_RUN is {word!r}. Set it to load or ignore"))
-    return word
 
 
 def question(url: str, is_final: bool, edits: list[Difference]) -> str:

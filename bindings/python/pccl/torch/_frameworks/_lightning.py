@@ -78,7 +78,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
     """Makes a `lightning.Trainer` a peer of a run. docs/training/frameworks.md describes what it does.
 
     Args:
-        method: The class of a training method. The default is `AutoDiLoCo`, or DiLoCo with `outer_optimizer="auto"` if you pass
+        method: The class of a training method. The default is `AutoDiLoCo`, or DiLoCo if you pass
             a setting of DiLoCo, such as `sync_every`.
         share_epochs: The peers divide the samples of `max_epochs`. With AutoDiLoCo, they do so by default where they can.
         scale_lr: With `share_epochs`, the run divides `accumulate_grad_batches`, and raises the learning rate for the rest.
@@ -249,6 +249,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         assert self._saves is not None
         if self._is_behind:
             return self._save_unless_present(trainer, save, *arguments, **named)
+        self._make_room(str(arguments[0] if arguments else named["filepath"]))
         if any(arguments[1:2]) or named.get("weights_only"):
             return save(*arguments, **named)
         with self._saves.writing():

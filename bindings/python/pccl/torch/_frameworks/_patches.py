@@ -1,6 +1,6 @@
 """Replaces functions of a framework where it has no hook. Each framework has one table of these patches.
 
-Guarantee: a name that the framework lacks gives an error or a warning. An object with patches can be pickled.
+Guarantee: a name that the framework lacks gives an error. An object with patches can be pickled.
 """
 
 from __future__ import annotations
@@ -8,12 +8,12 @@ from __future__ import annotations
 import contextlib
 import functools
 import operator
-import warnings
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from .._base import _versions
+from .._base._launcher import refusal
 
 
 class Patch(NamedTuple):
@@ -30,7 +30,6 @@ class Patch(NamedTuple):
     """The name of the replacing function on the handler that `Table.apply` receives.
 
     It is called with the trainer, the original function, and the arguments of each call."""
-    is_required: bool = False
     find: Callable[[Any], list[Any]] | None = None
     """An optional function that returns the objects to patch for a trainer, in place of the path in `owner`."""
 
@@ -98,15 +97,11 @@ class Table:
         On an instance, a patch replaces an earlier one of the same function. A patch of a class stays for the life of the
         process."""
         if missing := self.missing(stage, trainer):
-            is_fatal = any(row.is_required for row in missing)
-            effect = f"The callback needs that for {stage}" if is_fatal else f"The callback's {stage} may be wrong"
-            words = _versions.lacks(self.framework, self.version(), list(map(str, missing)), effect)
-            if is_fatal:
-                raise RuntimeError(words)
-            warnings.warn(words, RuntimeWarning, stacklevel=3)
+            effect = f"The callback needs that for {stage}"
+            raise refusal(RuntimeError(_versions.lacks(self.framework, self.version(), list(map(str, missing)), effect)))
         applied = Applied()
         for row in (row for row in self.rows if row.stage == stage):
-            for owner in (one for one in row.owners_in(trainer) if hasattr(one, row.name)):
+            for owner in row.owners_in(trainer):
                 wrapper = getattr(handler, row.wrapper)
                 if isinstance(owner, type):
                     setattr(owner, row.name, _as_method(wrapper, getattr(owner, row.name)))

@@ -51,7 +51,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
     """Makes a `transformers.Trainer` a peer of a run. docs/training/frameworks.md describes what it does.
 
     Args:
-        method: The class of a training method. The default is `AutoDiLoCo`, or DiLoCo with `outer_optimizer="auto"` if you pass
+        method: The class of a training method. The default is `AutoDiLoCo`, or DiLoCo if you pass
             a setting of DiLoCo, such as `sync_every`.
         settings: The arguments of `Participant` and of the method, such as `master` and `min_peers`. With AutoDiLoCo, the peers
             divide the samples of `num_train_epochs` unless you pass `share_epochs=False`. The callback also saves by the clock in
@@ -332,7 +332,11 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         if self._is_behind:
             return self._save_unless_present(trainer, save_model, output_dir, _internal_call)
         # PCCL's state is written before the model, so that every checkpoint that the Trainer has completed contains it.
-        if _internal_call and output_dir and not self._trainer.args.save_only_model:
+        # On a nearly full disk, the program's own checkpoint gets only the files that it has without PCCL.
+        is_short = self._make_room(output_dir or trainer.args.output_dir)
+        if _internal_call and self._autosave_folder:
+            is_short = self._autosave_folder.team.first(lambda: is_short)
+        if _internal_call and output_dir and not self._trainer.args.save_only_model and not is_short:
             assert self.participant is not None
             os.makedirs(output_dir, exist_ok=True)
             file = _file_in(output_dir, self._trainer.args)

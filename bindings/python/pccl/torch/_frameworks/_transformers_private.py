@@ -13,7 +13,7 @@ from types import FrameType
 from typing import Any
 
 from .._base import _versions
-from .._base._launcher import of_sharing
+from .._base._launcher import of_sharing, refusal
 from ._transformers_patches import AFTER_STEP, PATCHES
 
 _transformers: Any = importlib.import_module("transformers")
@@ -42,7 +42,7 @@ def training_frame() -> FrameType | None:
 
 def check_release() -> None:
     """Raises RuntimeError if the installed `Trainer` lacks methods that the callback cannot work without, and names them all."""
-    needed = (row for row in PATCHES.rows if row.is_required and not row.owner)
+    needed = (row for row in PATCHES.rows if not row.owner)
     if missing := [str(row) for row in needed if not hasattr(_transformers.Trainer, row.name)]:
         effect = "The callback cannot follow the training loop"
         raise RuntimeError(_versions.lacks("Transformers", _transformers.__version__, missing, effect))
@@ -59,8 +59,10 @@ def check(frame: FrameType | None, resumes: bool) -> None:
         missing = [f"the variable '{name}' of {frame.f_code.co_name}" for name in (_CHECKPOINT, _EPOCH) if name not in variables]
         missing += [f"Trainer.{name}" for name in [_LAST_LOGGED] if not hasattr(frame.f_locals["self"], name)]
     if missing:
-        loses = resumes and (frame is None or not checkpoint_of(frame))
-        effect = "This run resumes without its outer state" if loses else "Checkpoints, logs and the best model may be wrong"
+        if resumes and (frame is None or not checkpoint_of(frame)):
+            effect = "The callback cannot find the checkpoint of this resumed run"
+            raise refusal(RuntimeError(_versions.lacks("Transformers", _transformers.__version__, missing, effect)))
+        effect = "The callback follows only the steps of this loop, and not its checkpoints, logs and best model"
         warnings.warn(_versions.lacks("Transformers", _transformers.__version__, missing, effect), RuntimeWarning, stacklevel=3)
 
 

@@ -42,23 +42,48 @@ def _call_only(handler: Any, chosen: list[Any], event: Callable[[], Any]) -> Any
         handler.callbacks = everyone
 
 
-class TokenCount:
-    """Keeps `num_input_tokens_seen` at the run's step. The batches of other machines count as this peer's average batch."""
+class WorkCount:
+    """Estimates a count of the other machines, such as their tokens. Their batches count as this peer's average batch."""
 
-    def __init__(self, seen: int) -> None:
-        self._seen = seen
-        self._own_tokens = 0
+    def __init__(self) -> None:
+        self._own_count = 0.0
         self._own_batches = 0
         self._uncounted_batches = 0.0
 
-    def follow(self, state: Any, own_batches: int, other_batches: float) -> None:
-        self._own_tokens += state.num_input_tokens_seen - self._seen
+    def add(self, own_count: float, own_batches: int, other_batches: float) -> int:
+        """Notes the batches since the last call, and returns the count of those that other machines have computed."""
+        self._own_count += own_count
         self._own_batches += own_batches
         self._uncounted_batches += other_batches
-        if self._own_batches and self._uncounted_batches > 0:
-            state.num_input_tokens_seen += round(self._uncounted_batches * self._own_tokens / self._own_batches)
-            self._uncounted_batches = 0
-        self._seen = state.num_input_tokens_seen
+        if not self._own_batches or self._uncounted_batches <= 0:
+            return 0
+        others = self._uncounted_batches * self._own_count / self._own_batches
+        self._uncounted_batches = 0
+        return round(others)
+
+
+class WorkCounts:
+    """Keeps `num_input_tokens_seen` and `total_flos` at the run's step."""
+
+    def __init__(self, trainer: Any, state: Any) -> None:
+        self._trainer = trainer
+        self._tokens = WorkCount()
+        self._operations = WorkCount()
+        self._note(state)
+
+    def _note(self, state: Any) -> None:
+        self._seen_tokens = getattr(state, "num_input_tokens_seen", 0)
+        self._stored_operations = getattr(state, "total_flos", 0)
+        self._recent_operations = getattr(self._trainer, "current_flos", 0)
+
+    def follow(self, state: Any, own_batches: int, other_batches: float) -> None:
+        own_tokens = state.num_input_tokens_seen - self._seen_tokens
+        state.num_input_tokens_seen += self._tokens.add(own_tokens, own_batches, other_batches)
+        if self._trainer is not None:
+            # At a log entry or a save, the Trainer moves `current_flos` into `total_flos`.
+            counted = self._recent_operations if state.total_flos == self._stored_operations else 0
+            self._trainer.current_flos += self._operations.add(self._trainer.current_flos - counted, own_batches, other_batches)
+        self._note(state)
 
 
 class Follower:
@@ -76,7 +101,7 @@ class Follower:
         self._hooks = StepHooks(0)
         self._replayer = Replayer()
         self._views = StepViews()
-        self._tokens_seen = TokenCount(0)
+        self._work = WorkCounts(trainer, None)
         self._follows_hooks = trainer is not None and parts.method._role.context.traits.skips_in_epochs
         """Whether the method skips steps, so that `begin_step` and `end_step` wrap the Trainer's calls of all callbacks."""
         self._steps_in_epoch = 0
@@ -97,7 +122,7 @@ class Follower:
         self._steps_in_epoch = state.global_step % max(1, self._epoch_steps)
         self._skips = Skips(self._peer.steps)
         self._hooks = StepHooks(self._peer.steps)
-        self._tokens_seen = TokenCount(state.num_input_tokens_seen)
+        self._work = WorkCounts(self._trainer, state)
         has_missed = self._has_evaluation_since(args, state, state.global_step if evaluated_at is None else evaluated_at)
         self._peer.run_ahead((self._peer.steps - state.global_step) * args.gradient_accumulation_steps)
         self._take_step(args, state)
@@ -167,7 +192,7 @@ class Follower:
         return args.gradient_accumulation_steps, 0
 
     def _step(self, args: Any, state: Any) -> Skipped:
-        self._tokens_seen.follow(state, *self._batches_of_step(args))
+        self._work.follow(state, *self._batches_of_step(args))
         if self._peer.in_run:
             self._peer.step(private.loss_of(self._trainer))
         self._take_step(args, state)
@@ -179,7 +204,7 @@ class Follower:
         missed = self._peer.steps - state.global_step
         state.global_step += missed
         self.missed += missed
-        self._tokens_seen.follow(state, 0, missed * args.gradient_accumulation_steps)
+        self._work.follow(state, 0, missed * args.gradient_accumulation_steps)
         private.skip_steps(self._trainer, missed)
 
     def _replay(self, calls: list[Call], args: Any, state: Any, control: Any) -> None:

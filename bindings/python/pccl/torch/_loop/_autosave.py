@@ -124,7 +124,7 @@ class Autosave(Checkpointer):
             parts |= {"warm_up": (self._warmup_steps, 0)} if self._loaded.head.get("is_brief") else {}
             is_same = (self._loaded.parts, self._loaded.processes) == (team.parts, team.size)
             loop.load(parts if is_same else self._for_other_layout(parts))
-            saver.show(self._loaded.lineage)
+        saver.show(resumed[0].lineage if resumed else 0)
         self._unwritable = max(team.each(saver.resumer.try_writing))
 
     def _load_further(self) -> None:

@@ -13,7 +13,6 @@ from typing import Any, Protocol
 
 import torch
 
-from ..._serving import _tell
 from .._state._schedule import hooked_layer
 from .._state._step_rates import is_captured
 from ._clip_watch import ClipWatch
@@ -106,9 +105,9 @@ class Clipping:
         elif finding == "value":
             self._division.keep(BY_VALUE)
         elif finding == "unknown" and self._limit == math.inf:
-            _tell(
-                "if this program clips its gradient by its own code, a divided step cuts rare samples too hard. PCCL cannot "
-                f"check that for gradients that are sharded, sparse or of 16 bits. {self._remedy}"
+            self._division.keep(
+                "its own code can clip its gradient, which PCCL cannot check if that is sharded, sparse or of 16 bits. "
+                f"{self._remedy}"
             )
 
     def close(self) -> None:

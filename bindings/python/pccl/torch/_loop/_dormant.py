@@ -7,10 +7,10 @@ state has its initial values. If the program has changed them since, a newcomer 
 from __future__ import annotations
 
 import base64
-import warnings
 
 import torch
 
+from .._base._launcher import refusal
 from .._state._encoding import bytes_of
 from .._training._role import Role
 
@@ -49,8 +49,9 @@ def load(role: Role, saved: dict[str, str | None]) -> None:
                 torch.frombuffer(bytearray(base64.b64decode(values)), dtype=torch.float32).view(mirror.local.shape)
             )
     if missing := [name for name, values in saved.items() if values is None]:
-        warnings.warn(
-            f"this peer has earlier values of frozen parameters that the members have changed, such as '{missing[0]}', because "
-            "the run comes from a checkpoint of PCCL 2.2.0. Start the run from its model, without the state of PCCL",
-            stacklevel=4,
+        raise refusal(
+            RuntimeError(
+                f"this peer cannot join: it lacks frozen parameters that the members have changed, such as '{missing[0]}', "
+                "because the run comes from a checkpoint of PCCL 2.2.0. Start the run from its model, without the state of PCCL"
+            )
         )

@@ -12,6 +12,7 @@ from typing import Any
 import torch
 
 from ..._serving import _tell
+from .._base import _launcher
 from .._base._launcher import refusal
 from .._directory._snapshot import set_aside
 from .._model import local_part
@@ -163,6 +164,9 @@ class EpochLoop(Loop):
     def _offer(self, step: int) -> None:
         self._hash_data()
         if (saved := json.loads(self._loaded.get("data_seen", "{}"))) and (cause := change_since(self._data_seen, saved)):
+            if self._saved.get("position", 0) >= self._shared.length and _launcher.old_run() != "load":
+                advice = "Choose another directory to train on the new data, or set PCCL_OLD_RUN=load to keep the old model"
+                raise _launcher.refusal(ValueError(f"the checkpoint has finished on other data: {cause}. {advice}"))
             warnings.warn(f"this peer's data set differs from that of its checkpoint: {cause}", stacklevel=6)
         super()._offer(step)
         # The loaded schedulers are realigned before the join, because newcomers can receive their state during the join.
@@ -251,7 +255,7 @@ class EpochLoop(Loop):
         self._shared.begin_epoch(epoch)
         self._align(source)
         self._pacer.between_epochs()
-        self._check = ProgressCheck(self._shared, self._pacer, self._role)
+        self._check = ProgressCheck(self._shared, self._pacer)
 
     def _align(self, source: dict[str, Any]) -> None:
         """Moves the schedulers to this peer's position. `source` describes the epoch and the step at which they are now."""

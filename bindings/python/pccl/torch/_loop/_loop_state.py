@@ -17,6 +17,7 @@ from typing import Any
 from ..._errors import PCCLError
 from ..._pccl import Setup, StepReport
 from ..._serving import _tell
+from .._base._unfinished import end_without_export
 from .._island import Island
 from .._state._changed_frozen import ChangedFrozen
 from .._state._program_state import Record, Scope
@@ -131,14 +132,13 @@ class Loop:
 
     def _compare_end(self, is_finished: bool) -> None:
         has_no_steps = self.length is not None and self.length <= self._method.status.inner_steps
-        # A replica other than the first needs no warning, because it gets the final model from the first one at the end.
+        # A replica other than the first continues, because it gets the final model from the first one at the end.
         is_follower = isinstance(island := self._method._island, Island) and island.replica > 0
         if is_finished and has_no_steps and not is_follower and not self._final_model.is_whole:
-            warnings.warn(
-                "this peer can end without the final model: the run has finished already, and this peer has not loaded its last "
-                "checkpoint. Export the model of a peer that has loaded it",
-                stacklevel=7,
+            _tell(
+                "this peer lacks the final model: the run has finished already, and this peer has not loaded its last checkpoint"
             )
+            end_without_export(can_continue=False)
 
     # ---- Facts and events
 
@@ -505,7 +505,7 @@ class Loop:
                 role.report(StepReport(stop_cause=cause))
             self._scheduled_at = self._steps
             with self._method._staying():
-                self._method.finish(last_round=True)
+                self._method.finish()
         self._end(is_orderly=True)
 
     def leave(self) -> None:

@@ -27,7 +27,7 @@ from .._base._termination import ignoring_dead_workers, shield_forked_workers, s
 from .._directory._budget import Budget, growth_of
 from .._island import Island
 from .._methods import AutoDiLoCo, DiLoCo, Local
-from .._model import Additions, reshard
+from .._model import Additions, local_part, reshard
 from .._state import _trained
 from .._state._outer_device import outer_state_device
 from .._trainer import Trainer, TrainerStatus, call_with_additions
@@ -36,6 +36,7 @@ from .._training._record import StopCause
 from .._training._role import end_if_left
 from ._accumulation import Accumulation, obstacle_in
 from ._autosave import Autosave
+from ._average_watch import AverageWatch
 from ._data_order import length_of
 from ._data_place import DataPlace
 from ._device_losses import DeviceLosses
@@ -54,9 +55,6 @@ _Result = TypeVar("_Result")
 _PUBLISH_EVERY_S = 1.0
 
 
-_recommended = functools.partial(DiLoCo, outer_optimizer="auto")
-
-
 def _make_trainer(
     make: Callable[..., Trainer], model: torch.nn.Module, additions: Additions, settings: dict[str, Any]
 ) -> Trainer:
@@ -70,11 +68,11 @@ def _make_trainer(
 def check_method(method: Any, settings: Iterable[str], counts_samples: bool) -> type[Trainer]:
     """Validates and returns the class of the training method.
 
-    None selects AutoDiLoCo. If the names in `settings` include one that only DiLoCo has, it selects DiLoCo with
-    `outer_optimizer="auto"` instead, unless the run must weight its peers by their samples (`counts_samples`)."""
+    None selects AutoDiLoCo. If the names in `settings` include one that only DiLoCo has, it selects DiLoCo instead, unless
+    the run must weight its peers by their samples (`counts_samples`)."""
     if method is None:
         of_rounds = inspect.signature(DiLoCo).parameters.keys() - inspect.signature(AutoDiLoCo).parameters.keys()
-        method = AutoDiLoCo if counts_samples or of_rounds.isdisjoint(settings) else _recommended
+        method = AutoDiLoCo if counts_samples or of_rounds.isdisjoint(settings) else DiLoCo
     if not callable(method):
         raise TypeError(f"invalid argument: method is {shown(method)}. Pass the class of a method, such as pccl.torch.DiLoCo")
     return method  # type: ignore[no-any-return]
@@ -112,7 +110,7 @@ class Participant:
     """Connects a training loop to a run. The loop gets the run's step, learning rate and final model, and batches of its own.
 
     Args:
-        method: The class of a training method. The default is `AutoDiLoCo`, or DiLoCo with `outer_optimizer="auto"` if you pass
+        method: The class of a training method. The default is `AutoDiLoCo`, or DiLoCo if you pass
             a setting of DiLoCo, such as `sync_every`.
         model: The module to train. If torch.distributed has several processes, they join together as one island.
         optimizer: The inner optimizer, or a list of them. Their parameters are averaged, including those outside `model`.
@@ -226,6 +224,7 @@ class Participant:
         self._mean_loss = MeanLoss()
         self._device_losses = DeviceLosses()
         self._division = Accumulation(self._role, self._loop_options)
+        self._average_watch = AverageWatch({}, [])
         self._owes_advice = self._role.readers.place()[0] == 0
         """Whether this process has yet to log the hints for a run of several members. Only a machine's first process logs
         them."""
@@ -324,8 +323,10 @@ class Participant:
 
     def _advise(self) -> None:
         """Logs hints about settings that matter only with several members. It is called once, when the run first has several."""
-        self._loop_parts.registered.warn_of_risks((shared := self._loop_parts.shared) is not None)
-        if shared and (advice := self._division.advice(shared.per_step)):
+        registered = self._loop_parts.registered
+        registered.warn_of_unshared()
+        self._average_watch = AverageWatch(registered.tensors(), [local_part(one.tensor) for one in self._role.model.trained])
+        if (shared := self._loop_parts.shared) and (advice := self._division.advice(shared.per_step)):
             _tell(advice)
 
     def step(self, loss: Any = None, *, samples: float | None = None) -> TrainerStatus:
@@ -351,12 +352,14 @@ class Participant:
             for one in losses:
                 self._watch(None if callable(one) else one, status)
 
+        before = self.steps
         status = self._loop.step(samples, watch)
         if repeats:
             return status
         if status.world_size > 1 and self._owes_advice:
             self._owes_advice = False
             self._advise()
+        self._average_watch.after_step(self.steps - before, self.total_steps or 0)
         ends_round = status.outer_step and not self._role.context.traits.applies_on_arrival
         is_stopped = self._stops_with_others and status.outer_step and self._role.run.is_stopped
         if status.left or status.run_finished:

@@ -6,8 +6,7 @@ The program's actual steps show how many batches a step has, and how far a sched
 from __future__ import annotations
 
 from .._state._schedule_pace import Pacer
-from .._training._role import Role
-from ._shared_epochs import SharedEpochs, warn_of_count
+from ._shared_epochs import SharedEpochs, wrong_count
 
 _FEWEST_STEPS = 12
 _ENOUGH_STEPS = 256
@@ -21,12 +20,11 @@ def _differ(one: float, other: float) -> bool:
 
 
 class ProgressCheck:
-    """Observes a program's first steps in shared epochs, and warns if PCCL's step count or a scheduler does not match them."""
+    """Observes a program's first steps in shared epochs, and raises if PCCL's step count or a scheduler does not match them."""
 
-    def __init__(self, shared: SharedEpochs, pacer: Pacer, role: Role) -> None:
+    def __init__(self, shared: SharedEpochs, pacer: Pacer) -> None:
         self._shared = shared
         self._pacer = pacer
-        self._role = role
         self._steps = 0
         self._batches = 0
         self._first = shared.position, pacer.own_counts()
@@ -45,7 +43,7 @@ class ProgressCheck:
             self._moves = list(map(min, self._moves, made))
 
     def after_step(self) -> bool:
-        """Compares the counts once enough steps were observed, and warns of a mismatch. Returns whether the check is over."""
+        """Compares the counts once enough steps were observed, and raises for a mismatch. Returns whether the check is over."""
         shared = self._shared
         self._counts = self._pacer.own_counts()
         if self._steps < (_FEWEST_STEPS if shared.has_epoch_ended else _ENOUGH_STEPS) or not self._batches:
@@ -53,12 +51,10 @@ class ProgressCheck:
         alone = shared.epoch_steps if shared.accumulation.stated else shared.epoch_batches * self._steps / self._batches
         if _differ(alone, shared.epoch_steps):
             remedy = "Take each batch from peer.batches() only when the step needs it, and give all steps equally many"
-            warn_of_count(self._role, "steps in an epoch", alone, shared.epoch_steps, f"So the schedule is wrong. {remedy}")
-            return True
+            raise wrong_count("steps in an epoch", alone, shared.epoch_steps, remedy)
         epochs = shared.epochs_in(shared.position - self._first[0])
         for moves, now, first in zip(self._moves, self._counts, self._first[1], strict=True):
             if moves > 0 and _differ(moves * alone * epochs, now - first):
-                remedy = "So the learning rate is wrong. Step the scheduler equally often in each step"
-                warn_of_count(self._role, "steps of a scheduler", moves * alone * epochs, now - first, remedy)
-                break
+                remedy = "Step the scheduler equally often in each step"
+                raise wrong_count("steps of a scheduler", moves * alone * epochs, now - first, remedy)
         return True

@@ -10,14 +10,12 @@ import functools
 import json
 import warnings
 import weakref
-from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
 import torch
 
 from ..._arguments import shown
-from ..._serving import _tell
 from .._base._launcher import refusal
 from .._base._torch_private import offset_of_shard
 from .._model import Model, local_part
@@ -73,6 +71,10 @@ def _load_into(model: Model, thing: Any, state: Any) -> None:
 def _split(name: str, thing: Any) -> tuple[Any, dict[str, torch.Tensor]]:
     """Returns the state of `thing` as a tree that JSON can hold, and separately its tensors by their paths."""
     return encode(_state_of(thing), tensors := Aside(), (f"shared {name}",)), dict(tensors)
+
+
+def _local_tensors(name: str, thing: Any) -> list[torch.Tensor]:
+    return list(map(local_part, _split(name, thing)[1].values()))
 
 
 def _offset(tensor: torch.Tensor) -> list[int] | None:
@@ -146,12 +148,8 @@ class Registered:
     def save(self) -> dict[str, Packed]:
         saved = {}
         for name, thing in self.things.items():
-            try:
-                tree, tensors = _split(name, thing)
-                refuse_unsent(_state_of(thing), tree, name, "it cannot store")
-            except (TypeError, ValueError) as error:
-                warnings.warn(f"state_dict lacks the registered {name}: {error}", stacklevel=5)
-                continue
+            tree, tensors = _split(name, thing)
+            refuse_unsent(_state_of(thing), tree, name, "state_dict cannot store")
             saved[name] = json.dumps(tree), {path: local_part(one).to("cpu", copy=True) for path, one in tensors.items()}
         return saved
 
@@ -183,23 +181,18 @@ class Registered:
             _, own = _split(name, self.things[name])
             parts = {path: _own_part(decode(one), offset, own.get(path)) for path, (one, offset) in small.items()}
             if any(one is None for one in parts.values()):
-                warnings.warn(
-                    f"this peer keeps its own {name}: a member has sent only a shard. "
-                    "Shard it as that member does, before the call of share",
-                    stacklevel=5,
-                )
-                continue
+                advice = "Shard it as that member does, before the call of share"
+                raise refusal(ValueError(f"this peer cannot join: a member has sent only a shard of {name}. {advice}"))
             carried = {path: local_part(one.tensor) for path, one in self._role.model.carried.items()}
             self._decode(name, tree, (carried | parts).__getitem__)
         if is_needed and (missing := self.shared - offered.keys()):
             advice = "Share it at all peers, and create its large tensors before that call"
             raise refusal(ValueError(f"this peer cannot join: no member has sent the shared {min(missing)}. {advice}"))
 
-    def warn_of_risks(self, shares_epochs: bool) -> None:
-        """Warns of registered objects that can be lost or can lag, once the run has several members.
+    def warn_of_unshared(self) -> None:
+        """Warns of registered objects that can be lost, once the run has several members.
 
         A GradScaler need not be shared, because it finds its scale again by itself."""
-        trained = Counter(one.shape for one in self._role.model.trained if len(one.shape))
         for name, thing in self.things.items():
             if name not in self.shared and not hasattr(thing, "get_scale"):
                 warnings.warn(
@@ -207,8 +200,7 @@ class Registered:
                     f"Call peer.share({name}=...) instead, unless it belongs to this site",
                     stacklevel=4,
                 )
-            if shares_epochs and trained and trained <= Counter(one.shape for one in _split(name, thing)[1].values()):
-                _tell(
-                    f"if {name} is a moving average, it gets only this peer's steps, and lags. "
-                    "Raise its decay to the power by which peer.steps has grown since its last update"
-                )
+
+    def tensors(self) -> dict[str, Callable[[], list[torch.Tensor]]]:
+        """Returns a function for each object, by name, that lists this process's parts of its tensors."""
+        return {name: functools.partial(_local_tensors, name, thing) for name, thing in self.things.items()}

@@ -9,15 +9,13 @@ has its own batch sampler, positions count whole batches instead of samples.
 from __future__ import annotations
 
 import collections
-import contextlib
 import itertools
 import math
-import warnings
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
-from ..._errors import PCCLError
 from ..._pccl import Epochs, Setup, StepReport
+from .._base._launcher import refusal
 from .._state._schedule import has_length
 from .._training._role import Role
 from .._training._status import TrainerStatus
@@ -29,15 +27,10 @@ from ._prefetch import Prefetcher
 from ._wrapped_loader import WrappedLoader
 
 
-def warn_of_count(role: Role, what: str, alone: float, counted: float, remedy: str) -> None:
-    """Warns that PCCL has `counted` another number of `what` than the program would have `alone`, and shows both on the status
-    page."""
-    warnings.warn(f"this peer counts {counted:.0f} {what}, and its program alone would have {alone:.0f}. {remedy}", stacklevel=2)
-    if (communicator := role.context.communicator) is not None:
-        # An error is ignored here, because the next step notices a lost master.
-        with contextlib.suppress(PCCLError):
-            communicator.publish(f"warning: {what}", counted)
-            communicator.publish(f"warning: {what} alone", round(alone))
+def wrong_count(what: str, alone: float, counted: float, remedy: str) -> ValueError:
+    """Returns the error for a peer that has `counted` another number of `what` than its program would have `alone`."""
+    cause = f"this peer counts {counted:.0f} {what}, and its program alone would have {alone:.0f}"
+    return refusal(ValueError(f"the schedule would be wrong: {cause}. {remedy}"))
 
 
 class SharedEpochs:
@@ -240,14 +233,15 @@ class SharedEpochs:
             peaks[:] = [max(float(now or 0), then) for now, then in itertools.zip_longest(given, peaks, fillvalue=0.0)]
 
     def compare_processes(self, data: dict[str, Any]) -> None:
-        """Warns if this machine's processes have different data sets although PCCL divides the indices among them.
+        """Raises if this machine's processes have different data sets although PCCL divides the indices among them.
 
         PCCL does so if each process's loader would read its whole data set, so those data sets must be equal."""
         if self._order.per_take > self._order.per_batch and any(difference(data, one) for one in self._role.readers.gather(data)):
-            warnings.warn(
-                f"each of this machine's {self._order.ranks} processes reads only a part of its data set, and their data sets "
-                "differ, so an epoch misses samples. Give each process the whole data set, and a DistributedSampler",
-                stacklevel=6,
+            raise refusal(
+                ValueError(
+                    f"an epoch would miss samples: each of this machine's {self._order.ranks} processes reads only a part of its "
+                    "data set, and their data sets differ. Give each process the whole data set, and a DistributedSampler"
+                )
             )
 
     def describe(self) -> dict[str, Any]:
@@ -373,8 +367,8 @@ class SharedEpochs:
 
         The program can have changed its sampler since the join."""
         if abs((order := self._order).batches * order.per_batch - order.places) > 2 * order.per_batch + order.places / 10:
-            remedy = "The length of the loader does not fit its sampler, so the schedule is wrong. Give both the same length"
-            warn_of_count(self._role, "samples in an epoch", order.batches * order.per_batch, order.places, remedy)
+            remedy = "Give the loader and its sampler the same length"
+            raise wrong_count("samples in an epoch", order.batches * order.per_batch, order.places, remedy)
         self._order.forget()
         taken, self._upcoming = (self._order.indices(self.seed, one) for one in self._ranges)
         self._taken = collections.deque(taken or self._taken)

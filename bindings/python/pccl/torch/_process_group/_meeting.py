@@ -2,13 +2,17 @@
 
 The store can hold the keys of an earlier group, for example after a restart. So each rank except rank 0 draws a ticket from a
 counter, and accepts only an answer that rank 0 wrote after that. The answer has the group's number at the master, which is also
-part of all later keys."""
+part of all later keys.
+
+The store has no encryption. So the ranks exchange public keys, and rank 0 encrypts the master's join string for each of them."""
 
 from __future__ import annotations
 
 import contextlib
 import datetime
+import hashlib
 import json
+import operator
 import secrets
 import time
 from collections.abc import Callable, Iterator
@@ -16,6 +20,7 @@ from typing import Any
 
 import torch.distributed as dist
 
+from ... import _pccl
 from ..._messages import without_secrets, word_variable
 from . import _job_master
 
@@ -47,6 +52,12 @@ def silence_s(timeout: datetime.timedelta, reconfigures: bool) -> float:
     raise ValueError(
         f'invalid configuration: PCCL_TORCH_SILENCE is "{without_secrets(text)}". Set a number of seconds from 2 to 3600'
     )
+
+
+def _masked(text: bytes, key: _pccl.Key, other: bytes) -> bytes:
+    """Encrypts or decrypts one message between the owners of `key` and of the public key `other`."""
+    pad = hashlib.shake_256(key.secret_with(other)).digest(len(text))
+    return bytes(map(operator.xor, text, pad))
 
 
 class Meeting:
@@ -129,6 +140,7 @@ class Meeting:
         offer = None if _job_master.named_master() else _job_master.offer(self._store, world_size, in_use)
         self._predecessors = self._store.add(_GROUPS, 1) - 1
         self._number = 1 + secrets.randbelow((1 << 32) - 1)
+        key = _pccl.Key()
         answered = 0
         # Rank 0 keeps answering after a rank has failed, because a later rank needs the group's number to learn of that failure.
         try:
@@ -136,11 +148,23 @@ class Meeting:
                 if self._store.add(self._key("count"), 0) >= self._size - 1:
                     break
                 if (highest := self._store.add(_TICKETS, 0)) != answered:
-                    self._store.set(_ANSWER, json.dumps([answered := highest, self._predecessors, self._number, offer]))
+                    answered = highest
+                    public = key.public.hex() if offer else ""
+                    self._store.set(_ANSWER, json.dumps([answered, self._predecessors, self._number, public]))
         finally:
-            # Erase the answer from the store, because the join string in it is a secret.
             self._store.set(_ANSWER, "[0]")
+        if offer and (ranks := range(1, self._size)):
+            publics = self._await([self._key(f"public/{rank}") for rank in ranks])
+            sealed = [_masked(json.dumps(offer).encode(), key, public) for public in publics]
+            self._store.multi_set([self._key(f"offer/{rank}") for rank in ranks], sealed)
         return offer
+
+    def _await(self, keys: list[str]) -> list[bytes]:
+        for _ in self._looks():
+            if self._store.check(keys):
+                break
+            self._check()
+        return list(map(bytes, self._store.multi_get(keys)))
 
     def _accept(self) -> _job_master.Offer | None:
         ticket = self._store.add(_TICKETS, 1)
@@ -148,12 +172,18 @@ class Meeting:
         for _ in self._looks():
             if self._store.check([_ANSWER]) and (answer := json.loads(self._store.get(_ANSWER)))[0] >= ticket:
                 break
-        _, self._predecessors, self._number, offer = answer
+        _, self._predecessors, self._number, public = answer
         is_second = self._store.add(self._key(self._rank), 1) > 1
+        key = _pccl.Key()
+        if public and not is_second:
+            self._store.set(self._key(f"public/{self._rank}"), key.public)
         self._store.add(self._key("count"), 1)
         if is_second:
             raise self._error("another process has the same rank. Give each process a rank of its own")
-        return offer and _job_master.Offer(*offer)
+        if not public:
+            return None
+        (sealed,) = self._await([self._key(f"offer/{self._rank}")])
+        return _job_master.Offer(*json.loads(_masked(sealed, key, bytes.fromhex(public))))
 
     def _check(self) -> None:
         """Raises if it is useless to wait for the group any longer: a rank has failed, the store is gone, or the time is up."""

@@ -8,7 +8,6 @@ from __future__ import annotations
 import enum
 import functools
 import json
-import warnings
 import zlib
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
@@ -16,6 +15,7 @@ from typing import Any, NamedTuple
 import torch
 
 from ... import _pccl
+from .._base._launcher import refusal
 from ._encoding import bytes_of
 
 _MOST_UNPACKED = 256 << 20
@@ -134,7 +134,7 @@ class ProgramState:
 
     def adopt(self, record: Record) -> None:
         for name, why in record.failures.items():
-            warnings.warn(f"this peer has not received the run's {name}: a member could not save that ({why})", stacklevel=5)
+            raise refusal(RuntimeError(f"this peer cannot join: a member could not send the run's {name} ({why})"))
         self.load(Scope.RUN, record.parts)
 
     def end(self, make_equal: Callable[[torch.Tensor, int], None]) -> None:

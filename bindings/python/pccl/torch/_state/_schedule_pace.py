@@ -13,7 +13,6 @@ import gc
 import math
 import statistics
 import sys
-import warnings
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from fractions import Fraction
@@ -40,6 +39,10 @@ def _counters(scheduler: Any) -> dict[str, int]:
         elif hasattr(inner, "last_epoch") and type(inner.last_epoch) is int:
             found[f"{name}.last_epoch"] = inner.last_epoch
     return found
+
+
+def _other_rate(cause: str, remedy: str) -> ValueError:
+    return refusal(ValueError(f"this peer's learning rate would differ from the run's: {cause}. {remedy}"))
 
 
 @dataclass
@@ -216,7 +219,6 @@ class Pacer:
         """The number of parameter groups that had "initial_lr" at the last search for unknown schedulers."""
         self._skipped = 0
         self._stale_rate: float | None = None
-        self._has_warned = False
         self.updates = Updates([])
         self.recount()
 
@@ -264,7 +266,7 @@ class Pacer:
         stale = self._stale_rate
         self._stale_rate = None
         if stale is not None and stale == self.groups()[0]["lr"]:
-            self.warn(
+            raise _other_rate(
                 "a member has changed its learning rate without a scheduler",
                 "Pass one as scheduler=, or compute it from peer.steps",
             )
@@ -284,14 +286,9 @@ class Pacer:
     def expect_other_rate(self) -> None:
         """Notes at the join that the run has another learning rate than this peer.
 
-        A program without a scheduler must set that rate before its first step, or it gets a warning."""
+        A program without a scheduler must set that rate before its first step, or it is stopped."""
         if self._watches_rates:
             self._stale_rate = float(self.groups()[0]["lr"])
-
-    def warn(self, cause: str, remedy: str) -> None:
-        if not self._has_warned:
-            self._has_warned = True
-            warnings.warn(f"this peer's learning rate can differ from the run's: {cause}. {remedy}", stacklevel=6)
 
     def refuse_missing(self, known: list[Any]) -> None:
         """Raises if the optimizers have a scheduler that is not among the `known` objects, because it would miss skipped steps.
@@ -333,7 +330,7 @@ class Pacer:
         for one in self._followed:
             one.carried += one.look()
             if self._skipped > 0 and one.events > 1 and not (one.was_paced or one.intervals):
-                self.warn("a scheduler steps after some batches only", "Step it if peer.every(n), or after the epoch")
+                raise _other_rate("a scheduler steps after some batches only", "Step it if peer.every(n), or after the epoch")
 
     def between_epochs(self, is_top: bool = False) -> None:
         """Counts the scheduler steps made outside the loop over the batches, without using them to estimate a pace.

@@ -9,6 +9,7 @@ from typing import Any
 
 import torch
 
+from .._base._launcher import refusal
 from .._masters import layers_of, masters_of
 from .._model import _AVERAGED, Model, local_part
 
@@ -40,8 +41,9 @@ def outside(model: torch.nn.Module, optimizers: list[Any]) -> list[tuple[str, to
     if unheld and (not stepped & own.keys() or unheld == Counter(one.numel() for one in others)):
         return []
     if any(one.dtype not in _AVERAGED for one in others):
-        warnings.warn("parameters of the optimizer outside the module are averaged only if they have 16 or 32 bits", stacklevel=3)
-    return [(f"optimizer parameter {number}", one) for number, one in enumerate(others) if one.dtype in _AVERAGED]
+        cause = "the optimizer has parameters outside the module that cannot be averaged, because they lack 16 or 32 bits"
+        raise refusal(TypeError(f"invalid argument: {cause}. Convert them, or pass average_outside=False"))
+    return [(f"optimizer parameter {number}", one) for number, one in enumerate(others)]
 
 
 def expected(model: torch.nn.Module, optimizers: list[Any], every: bool) -> list[torch.Tensor]:

@@ -68,21 +68,19 @@ def _island_of(model: torch.nn.Module, arguments: dict[str, Any]) -> Island:
     making equal steps."""
     mesh = _mesh_of(model)
     stages = _stages_of(model)
-    doubt = ""
+    doubts = False
     if isinstance(mesh, SimpleNamespace):
         wrappers = [one for one in model.modules() if isinstance(one, torch.nn.parallel.DistributedDataParallel)]
         group = tuple(dist.get_process_group_ranks(wrappers[0].process_group)) if wrappers else ()
         known = {name: one for name, one in model.named_parameters() if not torch.nn.parameter.is_lazy(one) and not one.is_meta}
-        values = [repr(one.detach()[(0,) * one.ndim].item()) for one in list(known.values())[:16] if one.numel()]
-        forms, samples = zip(*_of_all(((stages, group, [(name, one.shape) for name, one in known.items()]), values)), strict=True)
+        forms = _of_all((stages, group, [(name, one.shape) for name, one in known.items()]))
         columns = sorted({tuple(rank for rank, other in enumerate(forms) if other == form) for form in forms})
         is_grid = len({len(column) for column in columns}) == 1
         mesh = SimpleNamespace(ndim=2, mesh=torch.tensor(columns, device="cpu").T) if is_grid else None
-        if is_grid and len(columns[0]) > 1 and not wrappers:
-            doubt = "names" if all(samples[rank] == samples[column[0]] for column in columns for rank in column) else "values"
+        doubts = is_grid and len(columns[0]) > 1 and not wrappers
     island = Island(arguments.pop("address"), mesh=mesh, **arguments)
     island._stage = stages
-    island._doubt = doubt
+    island._doubts_replicas = doubts
     return island
 
 

@@ -1,4 +1,4 @@
-"""Refuses a setting that belongs to another training method, with an error that says so."""
+"""Refuses a setting that belongs to another training method, and chooses the outer optimizer if the program has not."""
 
 from __future__ import annotations
 
@@ -11,7 +11,12 @@ from ..._enums import Method, OuterOptimizer
 from .._base._settings import SETTINGS
 from .._trainer import Trainer
 
-_ONLY_OPTIMIZERS = {Method.CO2: (OuterOptimizer.HEAVY_BALL, OuterOptimizer.AUTO), Method.GOSSIP: (OuterOptimizer.AUTO,)}
+_OUTER_SETTINGS = "outer_lr", "outer_momentum", "mixing", "error_decay", "penalty", "penalty_mode", "clip_momentum"
+"""The settings that the outer optimizer "auto" does not use. Each of them selects the optimizer of the method's paper."""
+_ONLY_OPTIMIZERS = {
+    Method.CO2: (OuterOptimizer.HEAVY_BALL, OuterOptimizer.AUTO),
+    Method.GOSSIP: (OuterOptimizer.SGD, OuterOptimizer.AUTO),
+}
 """The outer optimizers of the methods that do not support all of them."""
 
 
@@ -43,7 +48,11 @@ def refusing_foreign_settings[M: Trainer](method: type[M]) -> type[M]:
                 f"Remove it; help(pccl.torch.{method.__name__}) lists the settings of this method"
             )
         _check_optimizer(method, settings.get("outer_optimizer"))
-        construct(self, *arguments, **{name: value for name, value in settings.items() if name not in foreign})
+        unset = foreign | {name for name in (*_OUTER_SETTINGS, "outer_optimizer") if settings.get(name) is None}
+        given = {name: value for name, value in settings.items() if name not in unset}
+        if "outer_optimizer" not in foreign and given.keys().isdisjoint(_OUTER_SETTINGS):
+            given.setdefault("outer_optimizer", OuterOptimizer.AUTO)
+        construct(self, *arguments, **given)
 
     method.__init__ = refusing  # type: ignore[assignment, method-assign]
     return method

@@ -7,7 +7,6 @@ from __future__ import annotations
 import contextlib
 import enum
 import os
-import warnings
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
@@ -21,6 +20,7 @@ from ..._enums import Method, Result
 from ..._errors import PCCLError, Reason
 from ..._pccl import Setup, StepReport
 from .._base._boxes import boxes_of_range
+from .._base._launcher import refusal
 from .._island import Island, IslandError
 from .._model import Model, _overlaps
 from .._state._copies import open_library
@@ -59,11 +59,11 @@ class _Replica(Role):
         self._sample = self.context.masters.watch.sample()
 
     def _check_replicas(self) -> None:
-        """Checks once that the processes that were assumed to be replicas make equal steps, and raises or warns if they do not.
+        """Checks once that the processes that were assumed to be replicas make equal steps, and raises if they do not.
 
         Equal parameter names do not prove it, because the stages of a pipeline can have them too."""
         island = self._island
-        if not island._doubt or self.phase is not Phase.TRAINING:
+        if not island._doubts_replicas or self.phase is not Phase.TRAINING:
             return
         own = (self.context.masters.watch.sample() - self._sample).nan_to_num(0.0, 0.0, 0.0)
         bounds = torch.stack([own, -own])
@@ -71,19 +71,16 @@ class _Replica(Role):
         most = -bounds[1]
         if not bounds.any():
             return
-        doubt = island._doubt
-        island._doubt = ""
+        island._doubts_replicas = False
         if (most - least).norm() > 0.25 * max(most.norm(), least.norm()):
             words = (
                 "the processes of torch.distributed are not replicas of one model: they make different steps, and only those of "
                 "the first would count. Wrap the model in DistributedDataParallel. If each process has another part of the "
                 "model, as in a pipeline, pass island=pccl.torch.Island()"
             )
-            if doubt == "values":
-                self.close()
-                island.close()
-                raise IslandError(words)
-            warnings.warn(words, RuntimeWarning, stacklevel=5)
+            self.close()
+            island.close()
+            raise refusal(IslandError(words))
 
     def _share_outcome(self, outcome: _Outcome, reason: int = Reason.NONE) -> tuple[_Outcome, int]:
         """Broadcasts the outcome of a call and the reason of a failure from the first replica, and returns that replica's
