@@ -4,7 +4,7 @@
 #
 #   --only-to-build    build
 #   --only-with-torch  build and test
-#   (no part)          build, test and test-rest
+#   (no part)          build, test and test-rest, and apart into FOLDER/apart
 set -euo pipefail
 
 folder="$1"
@@ -46,3 +46,8 @@ import_once test "pytest, torch._dynamo, torch.distributed.fsdp"
 [[ ${2-} == --only-with-torch ]] && exit 0
 install test-rest test build
 import_once test-rest "lightning, peft, transformers.trainer"
+if [[ ! $folder/apart -nt $folder/test-rest.ready ]]; then
+    rm -rf "$folder/apart"
+    "$python" "$here/requirements.py" apart |
+        "$python" -m pip install --quiet --disable-pip-version-check --no-deps --target "$folder/apart" --requirement /dev/stdin
+fi

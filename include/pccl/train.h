@@ -85,8 +85,8 @@ typedef enum pcclOuterOptimizer_t {
     /** The recommended choice for every method that averages, and the only one that pcclMethodGossip uses. v = u v + g;
      * p -= g + c v. It begins with c = 0, and raises c while the averages point along v. A contribution that is far larger than
      * the others is clipped. `outer_learning_rate`, `outer_momentum`, `mixing`, `error_decay`, the penalty and `clip_momentum`
-     * have no effect. The parts of an island choose their steps separately, so no tensor may belong to several parts.
-     * docs/internals/auto-rules.md has the rule. */
+     * have no effect. The parts of an island choose their steps separately, so a tensor that belongs to several parts drifts
+     * apart. docs/internals/auto-rules.md has the rule. */
     pcclOuterAuto = 3,
     /** The default. It is pcclOuterAuto, unless you set one of the fields that pcclOuterAuto does not use. Then it is the
      * optimizer of the method's paper: pcclOuterNesterov; asynchronous, eager and sparse: pcclOuterSgd; CO2: pcclOuterHeavyBall.
@@ -418,6 +418,8 @@ PCCL_EXPORT pcclResult_t pcclTrainerStateBytes(const pcclTrainerConfig_t *config
  * @param[in]  parameters   `count` tensors of type pcclFloat, pcclFloat16 or pcclBFloat16, with distinct names. Each is in host
  * memory or on a device. They must not overlap; pass a tied weight once. The descriptions are copied. The caller owns the data
  * and must not move it (except with pcclTrainerRelocate). The trainer reads and writes the data only during its calls.
+ * If your optimizer keeps float32 master weights, pass those, and round them to 16 bits again after each call of the trainer.
+ * pcclTrainerStep fails if it sees that your program overwrites the averages of 16-bit tensors in host memory.
  * @param[out] trainer_out  Owned by the caller, who passes it to pcclDestroyTrainer.
  * @retval pcclInvalidArgument  A setting or a tensor is invalid; pcclGetLastError names it.
  * @retval pcclInternalError    The outer state does not fit into the available memory. pcclGetLastError has the bytes, and the

@@ -11,11 +11,14 @@
 #include "base/float_mode.h"
 #include "base/structures.h"
 #include "train/config.h"
+#include "train/program/masters_watch.h"
 #include "train/python_calls.h"
 #include "train/trainer.h"
 
 struct pcclTrainer_t {
     std::unique_ptr<pccl::train::Trainer> impl;
+    /// Only a trainer of the C API has it. The Python package watches its tensors itself, on GPUs too.
+    std::unique_ptr<pccl::train::MastersWatch> masters;
 };
 
 using namespace pccl;
@@ -49,6 +52,14 @@ template <class T, class Body> pcclResult_t with(T *trainer, Body &&body) noexce
         const Trainer::Use use(*trainer->impl);
         return body(*trainer->impl);
     });
+}
+
+Status watched_step(pcclTrainer_t &trainer, bool ends_round) {
+    if (!trainer.masters || !trainer.impl->life().trains()) return trainer.impl->step(ends_round);
+    PCCL_TRY(trainer.masters->before_step(trainer.impl->parameters()));
+    Status outcome = trainer.impl->step(ends_round);
+    trainer.masters->after_step(trainer.impl->parameters());
+    return outcome;
 }
 
 /// Writes the places of the ranges that `get` gives.
@@ -140,7 +151,12 @@ pcclResult_t pcclTrainerStateBytes(const pcclTrainerConfig_t *config, const pccl
 
 pcclResult_t pcclCreateTrainer(const pcclTrainerConfig_t *config, pcclComm_t *comm, const pcclTensorInfo_t *parameters,
                                size_t count, pcclTrainer_t **trainer_out) {
-    return create_trainer(config, comm, parameters, count, {}, trainer_out);
+    const pcclResult_t result = create_trainer(config, comm, parameters, count, {}, trainer_out);
+    if (result != pcclSuccess) return result;
+    return run([&]() -> Status {
+        (*trainer_out)->masters = std::make_unique<MastersWatch>();
+        return {};
+    });
 }
 
 pcclResult_t pcclDestroyTrainer(pcclTrainer_t *trainer) {
@@ -203,11 +219,11 @@ pcclResult_t pcclTrainerJoin(pcclTrainer_t *trainer) {
 }
 
 pcclResult_t pcclTrainerStep(pcclTrainer_t *trainer, pcclTrainerStatus_t *status) {
-    return reporting(trainer, status, [](Trainer &t) { return t.step(false); });
+    return reporting(trainer, status, [=](Trainer &) { return watched_step(*trainer, false); });
 }
 
 pcclResult_t pcclTrainerEndRound(pcclTrainer_t *trainer, pcclTrainerStatus_t *status) {
-    return reporting(trainer, status, [](Trainer &t) { return t.step(true); });
+    return reporting(trainer, status, [=](Trainer &) { return watched_step(*trainer, true); });
 }
 
 pcclResult_t pcclTrainerFinish(pcclTrainer_t *trainer, pcclTrainerStatus_t *status) {

@@ -44,6 +44,11 @@ RUNS = {method: (method, plain, {}) for method in METHODS} | {
     "frozen_and_tied": ("DiLoCo", frozen_and_tied, {}),
     "unnamed": ("DiLoCo", lambda: list(plain().parameters()), {}),
 }
+# The releases have stored these runs with the outer optimizers of the papers, which were their defaults.
+PAPERS = {"DiLoCo": "nesterov", "StreamingDiLoCo": "nesterov", "CO2": "heavy_ball"}
+for method, _, settings in RUNS.values():
+    if method not in ("Local", "PushSum"):
+        settings["outer_optimizer"] = PAPERS.get(method, "sgd")
 RUNS |= {f"auto_{method}": (method, plain, {"outer_optimizer": "auto"}) for method in METHODS[1:6]}
 
 

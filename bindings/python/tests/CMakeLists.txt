@@ -35,6 +35,7 @@ foreach(test ${tests})
     endif()
   endforeach()
 endforeach()
+set_tests_properties(python.ownership.slow PROPERTIES TIMEOUT 1200)
 set_tests_properties(python.crossing PROPERTIES TIMEOUT 900)
 set_tests_properties(python.crossing.slow PROPERTIES TIMEOUT 3000)
 set_tests_properties(python.long_waits PROPERTIES PROCESSORS 1)  # it sleeps

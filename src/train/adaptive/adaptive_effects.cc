@@ -194,6 +194,9 @@ Status AdaptiveTrainer::carry_out(const adaptive::Merge &effect, Answer &answer)
     answer = adaptive::Done{};
     for (const Fragment &fragment : layout_.fragments) {
         if (!effect.behind[index_of(fragment)]) continue;
+        // The outer step of a lone member needs no correction, and a correction of zero would round the parameters.
+        const float *const base = state_.base + fragment.first;
+        if (place_.host() && !queues() && std::equal(base, base + fragment.count, state_.parameters + fragment.first)) continue;
         written_.insert(fragment.first);
         const std::size_t first = arithmetic_->rebase(fragment, state_.base, state_.parameters);
         if (first == fragment.count) continue;

@@ -61,9 +61,9 @@ void Checkpoints::drop_parts_of_other_settings(OwnState &own) const {
     if (saved != settings) {
         std::erase_if(own.parts, [](const auto &part) { return part.first != "samples"; });
         if (!traits_of(config_).is_local()) {
-            pcclLogWarning(
-                "the exact checkpoint was written with another method, `sync_every` or order of tensors. Its outer state "
-                "and parameters are loaded, and its averages in flight are not");
+            pcclLogWarning("the exact checkpoint was written with another method, `outer_optimizer`, `sync_every` or order of "
+                           "tensors. Its outer state "
+                           "and parameters are loaded, and its averages in flight are not");
         }
     }
 }

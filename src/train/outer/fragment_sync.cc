@@ -2,6 +2,7 @@
 #include "train/outer/fragment_sync.h"
 
 #include <algorithm>
+#include <cmath>
 #include <utility>
 
 #include "base/assert.h"
@@ -9,6 +10,7 @@
 #include "train/average/host_step.h"
 #include "train/average/sparse_average.h"
 #include "train/compute/auto_rule.h"
+#include "train/compute/squares.h"
 #include "train/simd/vector.h"
 
 namespace pccl::train {
@@ -16,6 +18,18 @@ namespace {
 
 static_assert(kTagsPerAverage == trainer_tags::kPerAverage);
 constexpr std::uint32_t kStaleRounds = 3;  // a peer without a finite contribution in this many rounds receives the run's state
+
+/// A lone member's outer step leads to the parameters that it has sent, except for rounding. Taking those very values gives its
+/// program the bits that it has without PCCL.
+void drop_rounding(OuterState &state, const Fragment &fragment) {
+    constexpr double kSquaredRounding = 1e-12;
+    float *const outer = state.parameters + fragment.first;
+    const float *const sent = state.base + fragment.first;
+    const double distance = squared_distance(outer, sent, fragment.count);
+    if (!std::isfinite(distance) || distance > kSquaredRounding * sum_of_squares(sent, fragment.count)) return;
+    std::copy_n(sent, fragment.count, outer);
+    state.forget_survey();
+}
 
 }  // namespace
 
@@ -163,6 +177,9 @@ Status FragmentSync::apply(std::size_t index, bool may_publish, std::uint32_t me
         result.overflow = overflow;
         return {};
     }
+    // A follower repeats this step, and would not get the same bits.
+    if (method_.schedule == Schedule::adaptive && members == 1 && place_.host() && !has_followers())
+        drop_rounding(state_, fragment);
     if (source_) source_->applied(index, average, factors);
     if (method_.outer_step == OuterStep::penalized) rule_.moved(state_.counters, squares);
     if (method_.is_automatic()) AutoRule::applied(state_.counters, index, factors);

@@ -9,6 +9,8 @@
 #include <pccl/extend.h>
 
 #include "train/run/lasting_warnings.h"
+#include "train/run/late_machine.h"
+#include "train/run/runner_files.h"
 #include "train/run/words.h"
 
 namespace pccl::train {
@@ -17,6 +19,7 @@ namespace {
 constexpr auto kPoll = std::chrono::milliseconds(20);       // while waiting for peers
 constexpr auto kRetry = std::chrono::milliseconds(250);     // while the master cannot be reached
 constexpr auto kAskAgain = std::chrono::milliseconds(250);  // while lost members may return
+constexpr auto kLookAgain = std::chrono::seconds(2);        // for a machine that has the run's checkpoint
 constexpr auto kIslandConnects = std::chrono::seconds(4);
 constexpr auto kSilentWait = std::chrono::seconds(2);  // peers that start together need no warning
 
@@ -101,9 +104,23 @@ Status RunMembership::join(SyncResult &result, bool usable) {
     bool is_final = intent_ == Intent::resumes && decide_join(joining_claim_, {}) == JoinDecision::ends;
     if (intent_ == Intent::resumes) PCCL_TRY(consensus_.any(IslandConsensus::Topic::founding, is_final));
     if (is_final) PCCL_TRY(report_final_state());
-    for (;;) {
+    for (bool has_told = false;;) {
         if (!collectives_.connected()) PCCL_TRY(connect(collectives_.clock().now() + limit));
-        PCCL_TRY(await_saved_state(limit));
+        const bool is_fresh = joining_claim_.standing == Standing::fresh;
+        if (const std::uint64_t step = is_fresh ? step_saved_elsewhere(collectives_.news(), hooks_.directory()) : 0) {
+            const std::string cause = "this experiment has an unfinished run, which another machine has saved at " +
+                                      hooks_.text_of(step) +
+                                      ". Start a machine with that checkpoint, or set PCCL_OLD_RUN=ignore to begin again";
+            // The peer waits outside the group, so that it need not admit that machine. An island cannot connect again,
+            // and is restarted instead.
+            if (!consensus_.is_single_process()) return Error{pcclInvalidUsage, "this island cannot begin yet: " + cause};
+            if (!has_connected_ || collectives_.clock().now() >= joins_since_ + limit)
+                return refusal(collectives_.leave_file(), "this peer cannot begin: " + cause);
+            if (!std::exchange(has_told, true)) pcclLogWarning(("this peer waits: " + cause).c_str());
+            PCCL_TRY(collectives_.disconnect());
+            collectives_.clock().pause(kLookAgain);
+            continue;
+        }
         PCCL_TRY(check_run_is_open());
         PCCL_TRY(check_directory());
         if (options_.founder_leads && collectives_.world() == 1) revision_ = std::max<std::uint64_t>(revision_, 1);
@@ -214,7 +231,13 @@ Status RunMembership::await_quorum(SyncResult &result) {
             const bool old_ring_stays = outcome.code() == pcclTooFewPeers || outcome.code() == pcclTopologyOptimizationFailed;
             if (!outcome && !old_ring_stays) return outcome;
         }
-        if (unsynchronized_) PCCL_TRY(check_is_same_training());
+        if (origin_ == Standing::fresh && options_.name == 0 && others_have_trained_more_ &&
+            has_earlier_unnamed_run(news_at_join_)) {
+            return refusal(collectives_.leave_file(),
+                           "training " + std::to_string(trainings_before_ + 1) +
+                               " of this program cannot join a later training of another program, because "
+                               "they can differ, as folds do. Give each training a `name`");
+        }
         outcome = unsynchronized_ ? agree_on_state(result) : Status{};
         bool waits = outcome.code() == kMembersAwaited;
         if (!joins || (!outcome && !waits)) return outcome;

@@ -212,8 +212,6 @@ private:
     Status ask(bool &wait);
     Status count_members();
     Status count_finishers();
-    Status await_saved_state(Clock::Time::duration limit);
-    Status check_is_same_training();
     Status check_run_is_open();
     Status why_not_to_train();
     Status report_final_state();

@@ -12,7 +12,6 @@ namespace pccl::train {
 namespace {
 
 constexpr std::chrono::milliseconds kReportEvery{1000}, kConsultLimit{3000}, kConsultPoll{20}, kReceiptPoll{1};
-constexpr std::chrono::milliseconds kLookAgain{2000};
 
 std::atomic<std::uint64_t> trainings_of_process{0};
 
@@ -70,42 +69,6 @@ std::optional<JoinDecision> RunMembership::decide_fetch(const StateClaim &joiner
     members.outer_steps = std::max(members.outer_steps, outer_steps);
     if (joiner.lineage.id == lineage.id && joiner.outer_steps <= members.outer_steps) members.inner_steps = joiner.inner_steps;
     return decide_join(joiner, {news.runs, &members});
-}
-
-/// A machine without a checkpoint must not begin an experiment again whose unfinished run is saved on other machines. It waits
-/// for one of them outside the group, so that it need not admit that machine. An island cannot connect again, and stops at once.
-Status RunMembership::await_saved_state(Clock::Time::duration limit) {
-    const DirectoryFacts directory = hooks_.directory();
-    if (directory.experiment == 0 || directory.repeats || joining_claim_.standing != Standing::fresh) return {};
-    Clock &clock = collectives_.clock();
-    const Clock::Time deadline = clock.now() + limit;
-    for (bool has_told = false;; has_told = true) {
-        const RunNews news = collectives_.news();
-        if (news.runs.empty() || news.has_trainers) return {};
-        const RunEntry &last = news.runs.back();
-        const bool is_open = last.record.state != RunState::finished && last.rollback != Rollback::allowed;
-        if (!is_open || last.experiment != directory.experiment || last.saved_step == 0) return {};
-        const std::string cause = "this experiment has an unfinished run, which another machine has saved at " +
-                                  hooks_.text_of(last.saved_step) +
-                                  ". Start a machine with that checkpoint, or set PCCL_OLD_RUN=ignore to begin again";
-        if (!consensus_.is_single_process() || !has_connected_ || clock.now() >= deadline)
-            return refusal(collectives_.leave_file(), "this peer cannot begin: " + cause);
-        if (!has_told) pcclLogWarning(("this peer waits: " + cause).c_str());
-        PCCL_TRY(collectives_.disconnect());
-        clock.pause(kLookAgain);
-        PCCL_TRY(connect(clock.now() + limit));
-    }
-}
-
-/// Programs can run several trainings in turn, such as the folds of a cross-validation. Without names, only their count shows
-/// that a late program is about to join another one. The count matters only if this master has seen one of those trainings.
-Status RunMembership::check_is_same_training() {
-    if (origin_ != Standing::fresh || options_.name != 0 || !others_have_trained_more_) return {};
-    const auto unnamed = std::ranges::count_if(news_at_join_.runs, [](const RunEntry &run) { return run.record.name == 0; });
-    if (unnamed <= (news_at_join_.has_trainers ? 1 : 0)) return {};
-    return refusal(collectives_.leave_file(), "training " + std::to_string(trainings_before_ + 1) +
-                                                  " of this program cannot join a later training of another program, because "
-                                                  "they can differ, as folds do. Give each training a `name`");
 }
 
 /// An island that resumes ends without a failure, so all its processes must end.

@@ -37,7 +37,7 @@ if _torch is not None or TYPE_CHECKING:
     from ._distributed import register as _register
     from ._gossip import Gossip, PushSum
     from ._gradients import all_reduce_gradients, flatten_tensors, unflatten_tensors
-    from ._hooks import ddp_hook, fsdp_all_reduce_hook
+    from ._hooks import ddp_hook, fsdp_all_reduce_hook, set_fsdp_hook
     from ._island import Island, IslandError
     from ._masters import copy_to_masters, masters_of
     from ._methods import CO2, AsyncDiLoCo, AutoDiLoCo, DiLoCo, EagerDiLoCo, Local, SparseLoCo, StreamingDiLoCo
@@ -63,7 +63,7 @@ __all__ = [
     "CO2", "AsyncDiLoCo", "AutoDiLoCo", "DiLoCo", "EagerDiLoCo", "Fragments", "Gossip", "Graph", "Island", "IslandError", "Local", "Mean", "Merge",
     "Newcomers", "NonFinite", "OuterOptimizer", "Participant", "Partners", "Penalty", "PushSum", "SparseLoCo", "StreamingDiLoCo", "Trainer", "TrainerStatus", "Unfinished", "Variance",
     "all_reduce_gradients", "copy_to_masters", "ddp_hook", "flatten_tensors", "fsdp_all_reduce_hook", "masters_of", "reconfigure",
-    "reconfigure_handle", "survivors", "sync_training", "unflatten_tensors",
+    "reconfigure_handle", "survivors", "set_fsdp_hook", "sync_training", "unflatten_tensors",
 ]
 _CALLBACKS = {"LightningCallback": "._frameworks._lightning", "TransformersCallback": "._frameworks._transformers"}
 

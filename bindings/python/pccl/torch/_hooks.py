@@ -15,10 +15,11 @@ from .._communicator import Communicator
 from .._descriptors import QuantizationOptions
 from .._enums import LossPolicy, ReduceAlgorithm, ReduceOp
 from ._data_parallel._ddp_average import BucketAverage
+from ._data_parallel._reach import check_reach, hooks
 from ._data_parallel._reduction import Reduction
 from ._data_parallel._same_model import SameModel
 
-from ._base._torch_private import name_in_fsdp, reduced_by_fsdp
+from ._base._torch_private import is_fsdp, name_in_fsdp, reduced_by_fsdp
 _LAST_TAG = 2**63 - 3
 
 
@@ -64,6 +65,7 @@ def ddp_hook(
 
     # DistributedDataParallel compares them with the types themselves.
     hook.__annotations__ = {"bucket": GradBucket, "return": torch.futures.Future[torch.Tensor]}
+    hooks.add(hook)
     return hook
 
 
@@ -72,12 +74,8 @@ def fsdp_all_reduce_hook(
 ) -> Callable[[torch.Tensor], None]:
     """A hook for `FSDPModule.set_all_reduce_hook`: averages the reduced gradients of each shard over the peers of `communicator`.
 
-        for module in model.modules():
-            if isinstance(module, FSDPModule):
-                module.set_all_reduce_hook(pccl.torch.fsdp_all_reduce_hook(communicator))
-
-    The processes that share a model are an island: give the communicator of rank r `peer_group=r`. Use one hook for all modules. The rules of
-    `ddp_hook` apply.
+    That method applies to one module and not to its sharded children, so prefer `set_fsdp_hook`. The processes that share a model are an
+    island: give the communicator of rank r `peer_group=r`. The rules of `ddp_hook` apply.
     """
     average = _average(communicator, quantization, False, ReduceAlgorithm.AUTO)
     number = integer(tag, "tag")
@@ -93,4 +91,21 @@ def fsdp_all_reduce_hook(
             if check:
                 check()
 
+    hooks.add(hook)
     return hook
+
+
+def set_fsdp_hook(model: torch.nn.Module, communicator: Communicator, *, quantization: QuantizationOptions | None = None, tag: int = 0) -> None:
+    """Gives `fsdp_all_reduce_hook` to every module of `model` to which `fully_shard` was applied.
+
+        pccl.torch.set_fsdp_hook(model, pccl.torch.Island().communicator)
+
+    Raises ValueError if the model has no such module, or a trained parameter that FSDP2 does not shard.
+    """
+    modules: list[Any] = [module for module in instance(model, torch.nn.Module, "model").modules() if is_fsdp(module)]
+    if not modules:
+        raise ValueError("invalid argument: model has no module of FSDP2. Call fully_shard first")
+    hook = fsdp_all_reduce_hook(communicator, quantization=quantization, tag=tag)
+    for module in modules:
+        module.set_all_reduce_hook(hook)
+    check_reach(model)

@@ -97,6 +97,7 @@ class Island(OfThisProcess):
         here = (grid == dist.get_rank()).nonzero()
         self.replica, self.part = (int(place) for place in here[0])
         self.replicas, self.parts = (int(size) for size in grid.shape)
+        self._grid: list[list[int]] = grid.tolist()  # the ranks of each replica
         self.timeout = number(timeout, "timeout")
         self.error: BaseException | None = None
         """The reason why this process could not agree with the others; None if it always could."""

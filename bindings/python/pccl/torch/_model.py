@@ -23,7 +23,7 @@ from ._arguments import Parameters, check_dense, named_tensors
 from ._base._launcher import refusal
 from ._base._boxes import boxes_of_range
 
-from ._base._torch_private import buffers_of, children_of, has_overlap, is_fsdp, is_persistent, parameters_of, shards_of
+from ._base._torch_private import await_gathers, buffers_of, children_of, has_overlap, is_fsdp, is_persistent, parameters_of, shards_of
 Choice = Union[bool, str, Callable[[str], bool]]
 
 # Names under which torch.compile, FSDP and activation checkpointing insert a module. Names of tensors leave them out.
@@ -76,6 +76,10 @@ class _Found(NamedTuple):
     persistent: bool
 
 
+class ModelParts(torch.nn.ModuleList):
+    """Several parts of one model, such as the stages of a pipeline. Their tensors keep their names, which must all differ."""
+
+
 def _is_transparent(module: torch.nn.Module) -> bool:
     """Whether the module is a wrapper like DistributedDataParallel, which contains only a child named `module`."""
     return list(children_of(module)) == ["module"] and not parameters_of(module) and not buffers_of(module)
@@ -94,7 +98,7 @@ def _modules(root: torch.nn.Module) -> Iterator[tuple[str, str, torch.nn.Module]
         transparent = _is_transparent(module)
         for step, child in reversed(children_of(module).items()):
             if child is not None:
-                hidden = step in _WRAPPERS or (transparent and step == "module")
+                hidden = step in _WRAPPERS or (transparent and step == "module") or isinstance(module, ModelParts)
                 todo.append((name if hidden else f"{name}{step}.", f"{full}{step}.", child))
 
 
@@ -127,6 +131,7 @@ def reshard(model: Any) -> list[Any]:
     them, so all processes must call this together."""
     modules: list[Any] = [one for one in model.modules() if is_fsdp(one)] if isinstance(model, torch.nn.Module) else []
     for module in modules:
+        await_gathers(module)
         module.reshard()
     return modules
 
@@ -500,6 +505,7 @@ class Model:
     def reshard(self) -> None:
         """As the function of this name."""
         for module in self._sharded:
+            await_gathers(module)
             module.reshard()
 
     def persistent_buffers(self) -> list[torch.Tensor]:

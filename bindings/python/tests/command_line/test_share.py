@@ -111,7 +111,7 @@ for step in range(1000):
 def test_refusal_is_not_restarted_without_share(launch):
     source = "from pccl.torch._base._launcher import refusal; print('begins', flush=True); raise refusal(ValueError('a cause'))"
     text = launch(sys.executable, "-c", source).ends(1)
-    assert text.count("begins\n") == 1 and "cannot share its training: a cause" in text
+    assert text.count("begins\n") == 1 and "is not restarted: a cause" in text
 
 
 def test_settings_are_checked_before_the_start(launch):

@@ -142,6 +142,7 @@ def test_every_enumerator_is_a_constant_of_the_binding():
     for body in re.findall(r"typedef enum \w+ \{(.*?)\}", TEXT, re.S):
         in_c |= {entry.partition("=")[0].strip() for entry in body.split(",") if "PCCL_STATUS_TABLE" not in entry}
     left_out = {"inetIPv4", "inetIPv6"}  # version 1's addresses
+    left_out.add("pcclOuterDefault")  # Python has None for it
     status = {name for name in _pccl.constants() if re.search(rf"X\({name}, \d+", TEXT)}
     assert in_c - left_out == set(_pccl.constants()) - status
     assert "pcclTimeout" in status

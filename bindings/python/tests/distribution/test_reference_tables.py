@@ -49,8 +49,9 @@ def wrong_defaults(root: pathlib.Path) -> Iterator[str]:
     of_averages = {f"reduce->{field}": value for field, value in c_defaults(root, "pcclReduceOptions").items()}
     for method in tables.methods_of(root):
         in_c = c_defaults(root, "pcclTrainerConfig", METHOD_NUMBERS[method]) | of_averages
-        if method == "Gossip" and in_c["outer_optimizer"] != _enums.OuterOptimizer.AUTO:
-            in_c["outer_optimizer"] = 0  # it ignores all others, for which Python has None
+        # C marks these as not set, and fills in the values of the paper later.
+        papers = _pccl.trainer_defaults(METHOD_NUMBERS[method])
+        in_c |= {name: papers[name] for name in ("outer_learning_rate", "outer_momentum")} | {"outer_optimizer": 0}
         stated = dict.fromkeys(tables.ONLY_IN_C, 0)
         for c_name, _, defaults in settings.values():
             if c_name and method in defaults:

@@ -94,9 +94,9 @@ class Average(transformers.TrainerCallback):
     def __init__(self, net):
         self.net, self.values = net, {name: one.detach().clone() for name, one in net.named_parameters()}
 
-    def on_step_end(self, *_, **__):
+    def on_step_end(self, *_, steps=1, **__):
         for name, one in self.net.named_parameters():
-            self.values[name].lerp_(one.detach(), 0.1)
+            self.values[name].lerp_(one.detach(), 1 - 0.9**steps)
 
     def state_dict(self):
         return self.values
@@ -249,6 +249,7 @@ def with_loop(own, accelerator=None):
             peer.finish(early_stop=True)
 
     with peer:
+        last = peer.steps
         for _ in peer.epochs() if own.has_epochs else [0]:
             for batch in peer.batches():
                 with accelerator.accumulate() if accelerator else contextlib.nullcontext():
@@ -259,7 +260,8 @@ def with_loop(own, accelerator=None):
                 scheduler.step()
                 optimizer.zero_grad()
                 if own.choice.model == "average":
-                    average.on_step_end()
+                    average.on_step_end(steps=max(1, peer.steps - last))
+                last = peer.steps
                 peer.step(loss)
                 if not own.has_epochs and peer.every(EVERY):
                     peer.synchronize()

@@ -105,7 +105,7 @@ def test_early_stop_ends_a_run_that_needs_the_peer(master):
     assert (stopped, followed) == (10, 12) and one == other
 
 
-def test_first_training_is_warned_that_it_joins_a_later_one(master):
+def test_first_training_does_not_join_a_later_one(master):
     with trainer(master)[0]:
         pass
     source = f"""
@@ -113,7 +113,7 @@ def test_first_training_is_warned_that_it_joins_a_later_one(master):
         with pccl.torch.DiLoCo([torch.zeros(8, requires_grad=True)], communicator=pccl.Communicator({master!r}), sync_every=2):
             pass"""
     log = beside(trainer(master)[0], lambda: script(source).communicate(timeout=100)[1])
-    assert "training 1 of this program has joined a later training" in log
+    assert "training 1 of this program cannot join a later training" in log
 
 
 @pytest.mark.parametrize("make", [pccl.torch.DiLoCo, pccl.torch.Participant])

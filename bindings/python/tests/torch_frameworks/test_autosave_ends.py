@@ -197,7 +197,7 @@ def test_late_machine_trains_no_second_model(train, tmp_path, monkeypatch):
         assert steps("once more", rate=0.02) == EPOCH
 
 
-def test_autosaves_give_way_to_the_programs_own_checkpoints(train, tmp_path, monkeypatch):
+def test_autosaves_give_way_to_the_programs_own_checkpoints(train, tmp_path, monkeypatch, capfd):
     def disk_usage(_):
         """The disk is full as long as it has an autosave."""
         return types.SimpleNamespace(total=1 << 30, free=0 if glob.glob(f"{tmp_path}/_pccl/*/0*/*") else 1 << 30)
@@ -205,8 +205,22 @@ def test_autosaves_give_way_to_the_programs_own_checkpoints(train, tmp_path, mon
     monkeypatch.setattr(shutil, "disk_usage", disk_usage)
     pace(monkeypatch, 0)
     found = []
+    free_at_own_saves = []
+    save = torch.save
+
+    def noting_save(state, file, **named):
+        if folders and not folders[0].is_writing:
+            free_at_own_saves.append(disk_usage(None).free)
+        save(state, file, **named)
+
+    folders = []
+    add = _autosave_folder.AutosaveFolder.add
+    monkeypatch.setattr(_autosave_folder.AutosaveFolder, "add", lambda *a, **n: folders.append(a[0]) or add(*a, **n))
+    monkeypatch.setattr(torch, "save", noting_save)
     net = Net(lambda _: found.append(disk_usage(None).free == 0))
     with pccl.MasterNode("127.0.0.1:0") as master:
         master.run()
         train(net, str(tmp_path), master, lambda step: -step, epochs=2)
-    assert any(found) and disk_usage(None).free > 0
+    # The program's own checkpoint ends the first epoch, and the final autosave stays.
+    assert any(found[:EPOCH]) and disk_usage(None).free == 0
+    assert "is nearly full" in capfd.readouterr().err and free_at_own_saves[0]

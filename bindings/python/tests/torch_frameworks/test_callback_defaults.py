@@ -38,4 +38,4 @@ def test_stream_is_not_shared(make):
 @pytest.mark.parametrize("name", ["TransformersCallback", "LightningCallback"])
 def test_setting_of_rounds_selects_diloco(name):
     assert getattr(pccl.torch, name)()._method is pccl.torch.AutoDiLoCo
-    assert getattr(pccl.torch, name)(sync_every=5)._method.func is pccl.torch.DiLoCo
+    assert getattr(pccl.torch, name)(sync_every=5)._method is pccl.torch.DiLoCo

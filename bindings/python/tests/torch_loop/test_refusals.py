@@ -9,7 +9,7 @@ from pccl.torch import DiLoCo, Participant
 from pccl.torch._loop._average_watch import Update, lags
 from saving import Program, pace
 from torch import nn
-from world import all_at_once, finish, script, until
+from world import all_at_once, until
 
 
 @pytest.mark.parametrize("follows", [False, True])
@@ -65,13 +65,9 @@ def test_nobody_begins_anew_while_the_run_is_saved_elsewhere(master, tmp_path, m
         monkeypatch.chdir(tmp_path / machine)
         return Program(master, "saved", 300, **settings)
 
-    def stop_once_reported(_):
-        time.sleep(0.1)
-        if "has saved a checkpoint" in str(pccl.read_status(master)):
-            raise KeyboardInterrupt
-
+    # The master hears of the regular saves in the peer's reports, which come every second.
     pace(monkeypatch, 0)
-    saved = program_in("first").train(-1, stop_once_reported).peer.steps
+    saved = program_in("first").train(30, lambda _: time.sleep(0.1)).peer.steps
     with pytest.raises(pccl.PCCLError, match="unfinished run, which another machine has saved at step.*PCCL_OLD_RUN=ignore"):
         program_in("impatient", rejoin_s=0).train()
     capfd.readouterr()
@@ -86,31 +82,14 @@ def test_nobody_begins_anew_while_the_run_is_saved_elsewhere(master, tmp_path, m
     assert joined.first >= resumed.first == saved
 
 
-FOLD = """
-import sys, torch, pccl.torch
-with pccl.torch.DiLoCo(torch.nn.Linear(2, 2), communicator=pccl.Communicator(sys.argv[1]), sync_every=1):
-    pass
-"""
-
-
-def test_first_fold_does_not_join_a_second_one(master):
-    with DiLoCo(nn.Linear(2, 2), communicator=pccl.Communicator(master), sync_every=1) as first:
-        first.step()
-        first.finish()
-    with DiLoCo(nn.Linear(2, 2), communicator=pccl.Communicator(master), sync_every=1) as second:
-        late = script(f"try:\n    exec({FOLD!r})\nexcept Exception as error:\n    print(error)", master)
-        while late.poll() is None:
-            second.step()
-            time.sleep(0.01)
-    assert "Give each training a `name`" in finish(late)[0]
-
-
 def train_rows(folder, rows, epochs=1, **registered):
     with pccl.MasterNode("127.0.0.1:0") as node:
         node.run()
         optimizer = torch.optim.SGD((model := nn.Linear(1, 1)).parameters())
         loader = torch.utils.data.DataLoader(rows, 4)
-        peer = Participant(model, optimizer=optimizer, loader=loader, epochs=epochs, master=node.join_string, checkpoint_dir=folder)
+        peer = Participant(
+            model, optimizer=optimizer, loader=loader, epochs=epochs, master=node.join_string, checkpoint_dir=folder
+        )
         peer.register(**registered)
         with peer:
             return [peer.step() for _ in peer.batches()]

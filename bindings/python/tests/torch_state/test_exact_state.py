@@ -149,7 +149,8 @@ def test_other_method_takes_outer_state_and_parameters(master: str) -> None:
 
 def test_sample_of_version_2_resumes(master: str, tmp_path: pathlib.Path) -> None:
     """The sample is that of a single peer of the case "Eager" after step 15."""
-    whole, resumed = Peer(master, ALL["Eager"]), Peer(master, ALL["Eager"])
+    case = ALL["Eager"][0], ALL["Eager"][1] | {"outer_optimizer": "sgd"}
+    whole, resumed = Peer(master, case), Peer(master, case)
     resumed.trainer.load(SAMPLE)
     resumed.trainer.save(tmp_path / "again", exact=True)
     assert (tmp_path / "again").read_bytes() == SAMPLE.read_bytes()

@@ -38,7 +38,7 @@ def test_operator_ends_the_wait_and_the_member_keeps_its_state(tmp_path, count):
             """
             model = model_of(0, int(arguments[0]))
             with pccl.torch.DiLoCo(model, communicator=pccl.Communicator(master), sync_every=1) as diloco:
-                model[0].data += 1
+                model[0].data += 2
                 print(f"{diloco.step().lineage:07x}")
                 before = diloco.outer_parameters()["0"]
                 os.kill(os.getpid(), signal.SIGSTOP)

@@ -3,22 +3,18 @@
 from __future__ import annotations
 
 import json
-import os
 import pathlib
 import re
 import subprocess
 import sys
 import time
-import types
 import urllib.request
 
 import pccl
 import pccl.torch as methods
 import pytest
 import torch
-from pccl.torch._layouts._choice import check_parts_are_disjoint
 from stepping import ROUNDED, Peer, run
-from torch.distributed.tensor import Replicate, Shard
 from world import until
 
 GAIN = pathlib.Path(__file__).parents[4] / "bench/gain.py"
@@ -161,18 +157,6 @@ def test_infinity_in_a_large_state_is_no_outlier(master):
     assert run(master, (methods.Local, {}), live, 3) == [(True, False)] * 3
 
 
-def test_parameter_in_several_parts_of_an_island_is_refused():
-    def mirror(name, *placements):
-        mesh = types.SimpleNamespace(size=lambda _: 2)
-        return types.SimpleNamespace(name=name, tensor=types.SimpleNamespace(placements=placements, device_mesh=mesh))
-
-    check_parts_are_disjoint([mirror("a", Replicate(), Shard(0)), mirror("b", Shard(0))], 2)
-    check_parts_are_disjoint([mirror("a"), mirror("b")], 2)
-    for copied in (mirror("b"), mirror("b", Replicate())):
-        with pytest.raises(ValueError, match="same elements of parameter 'b'"):
-            check_parts_are_disjoint([mirror("a", Shard(0)), copied], 2)
-
-
 def test_participant_without_a_method_has_auto(master):
     model = torch.nn.Linear(2, 1, bias=False)
     with methods.Participant(model, master=master, sync_every=1) as peer:
@@ -187,12 +171,3 @@ def test_participant_without_a_method_has_auto(master):
 def test_optimizer_of_another_method_is_refused(master, method):
     with pytest.raises(ValueError, match=f'{method.__name__} has no outer_optimizer "nesterov". Pass .*"auto"'):
         Peer(master, (method, {"outer_optimizer": "nesterov"}))
-
-
-def test_one_line_recommends_auto_to_a_program_with_the_defaults():
-    make = "pccl.torch.DiLoCo(torch.nn.Linear(1, 1), communicator=pccl.Communicator('127.0.0.1:1'), **{}).close()"
-    steps = [make.format(AUTO), make.format({"outer_lr": 0.5}), "print('defaults', file=sys.stderr, flush=True)"]
-    program = "; ".join(["import sys, torch, pccl.torch", *steps, make.format({}), make.format({})])
-    environment = os.environ | {"PCCL_LOG_LEVEL": "WARN"}
-    log = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, text=True, check=True).stderr
-    assert [part.count('"auto"') for part in log.split("defaults\n")] == [0, 1], log

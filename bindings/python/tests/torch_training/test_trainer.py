@@ -132,7 +132,7 @@ def test_gossip_sends_models_to_neighbours(master, kind):
         master, kind, peers=3, steps=60, seed_of=lambda peer: peer, graph=methods.Graph.RING, merge=methods.Merge.SYNCHRONOUS, exchange_wait_s=2
     )
     assert all(torch.isfinite(values(model)).all() for model in models)
-    assert not torch.equal(values(models[0]), values(models[1]))
+    assert torch.equal(values(models[0]), values(models[1])), "the last round gives all peers the mean"
     assert all(status.outer_steps >= 5 and status.inner_steps >= 60 for status in statuses)
     model_bytes = 4 * values(models[0]).numel()
     assert all(status.tx_bytes >= 5 * model_bytes and status.rx_bytes >= 5 * model_bytes for status in statuses)
@@ -283,7 +283,7 @@ TWO_BITS = {"quantization": QuantizationOptions(DataType.UINT2, QuantizationAlgo
     [
         (methods.DiLoCo, TWO_BITS, {"error_feedback_decay": 0.0}),
         (methods.DiLoCo, {**TWO_BITS, "sharded": True, "outer_optimizer": OuterOptimizer.SGD, "outer_momentum": 0.0}, {"error_feedback_decay": 0.0}),
-        (methods.SparseLoCo, {"keep": 8}, {"error_decay": 0.0}),
+        (methods.SparseLoCo, {"keep": 8, "outer_optimizer": "sgd"}, {"error_decay": 0.0}),
     ],
     ids=["dense", "sharded", "sparse"],
 )

@@ -127,13 +127,31 @@ def is_fsdp(module: torch.nn.Module) -> bool:
     return any(kind.__name__ == "FSDPModule" for kind in type(module).__mro__)
 
 
+def groups_of_fsdp(module: Any) -> list[Any]:
+    """Returns the groups of parameters that FSDP2 gathers and reduces for one module, without those of its sharded children."""
+    return list(module._get_fsdp_state()._fsdp_param_groups)
+
+
+def await_gathers(module: Any) -> None:
+    """Completes the all-gathers of an FSDP2 module that the program has begun early, so that `reshard` drops their results."""
+    for group in groups_of_fsdp(module):
+        group.wait_for_unshard()
+
+
+def hooks_of_fsdp(module: Any) -> list[tuple[Any, list[torch.nn.Parameter]]]:
+    """Returns each all-reduce hook of an FSDP2 module, or None, with the parameters whose gradients it gets."""
+    return [(group._all_reduce_hook, [one.sharded_param for one in group.fsdp_params]) for group in groups_of_fsdp(module)]
+
+
+def hooks_of_ddp(wrapper: Any) -> list[Any]:
+    return [hook for hook, _ in wrapper._comm_hooks]
+
+
 def shards_of(module: Any) -> dict[int, torch.nn.Parameter]:
     """Returns the shard of each parameter of an FSDP module that is unsharded now, by the `id` of the unsharded parameter. A
     forward pass can leave parameters unsharded."""
     try:
-        state = module._get_fsdp_state()
-        groups = state._fsdp_param_groups if hasattr(state, "_fsdp_param_groups") else [state._fsdp_param_group]
-        whole = [one for group in groups if group and not group.is_sharded for one in group.fsdp_params]
+        whole = [one for group in groups_of_fsdp(module) if not group.is_sharded for one in group.fsdp_params]
         return {id(parameters_of(one._module_info.module)[one._module_info.param_name]): one.sharded_param for one in whole}
     except AttributeError as error:
         raise RuntimeError(
@@ -144,11 +162,9 @@ def shards_of(module: Any) -> dict[int, torch.nn.Parameter]:
 
 def ranks_of_fsdp(model: Any) -> list[int]:
     """Returns the ranks among which FSDP2 averages this process's gradients, or an empty list if they are not known."""
-    for state in (module._get_fsdp_state() for module in model.modules() if is_fsdp(module)):
-        for group in state._fsdp_param_groups if hasattr(state, "_fsdp_param_groups") else [state._fsdp_param_group]:
-            if hasattr(group, "mesh_info"):
-                return list(group.mesh_info.mesh.mesh.flatten().tolist())
-    return []
+    groups = (group for module in model.modules() if is_fsdp(module) for group in groups_of_fsdp(module))
+    # Experts can be sharded over a part of the ranks that read different batches.
+    return max((group.mesh_info.mesh.mesh.flatten().tolist() for group in groups), key=len, default=[])
 
 
 def reduced_by_fsdp() -> Any:

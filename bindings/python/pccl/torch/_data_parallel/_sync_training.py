@@ -19,11 +19,14 @@ from ..._errors import PCCLError
 from ..._serving import _tell
 from .._model import Mirror, _await_devices, local_part, reshard
 from .._state._encoding import decode, encode, unsent
+from .._state._optimizer_state import holder_of, load_state, parameters_in, unpacked
+from .._state._placements import zeros_in
 from .._state._program_state import Hooks, ProgramState, Record, Scope
 from .._state._schedule import set_entry
 from .._state._trained import held_by, outside
 from .._trainer import _is_connected
 from .._training import _entry
+from ._reach import check_reach
 
 _LAST_STEP = 2**36
 _RANKS = 2**24
@@ -67,6 +70,7 @@ def sync_training(
     """
     instance(communicator, Communicator, "communicator")
     step = integer(step, "step", 0, _LAST_STEP)
+    check_reach(model)
     steps = [step]
     was_connected = _is_connected(communicator)
     try:
@@ -182,7 +186,7 @@ class _Training:
         """Reads the description of the run's optimizer and scheduler, and allocates the tensors for the optimizer's state."""
         self.is_refused = True
         record = Record(packed)
-        parameters = _parameters_of(self._optimizer)
+        parameters = parameters_in(holder_of(self._optimizer))
         missing = [f"{name} ({why})" for name, why in record.failures.items()]
         missing += [one for name, tree in record.parts.items() for one in unsent(tree, name)]
         if missing or not packed:
@@ -194,14 +198,14 @@ class _Training:
             message = f"the state of the run's optimizer and scheduler cannot be received: {why}"
             raise PCCLError(Result.INVALID_USAGE, "sync_training", message)
 
-        def make(path: str, shape: torch.Size, dtype: torch.dtype) -> torch.Tensor:
-            # The optimizer state of a sharded parameter must be sharded in the same way.
-            like = numbered.get(path.split(".")[0])
-            return (
-                torch.zeros_like(like, dtype=dtype)
-                if like is not None and like.shape == shape
-                else torch.zeros(shape, dtype=dtype)
-            )
+        def make(path: str, shape: torch.Size, dtype: torch.dtype, layout: Any) -> torch.Tensor:
+            parameter = numbered.get(path.split(".")[0])
+            if layout is None:
+                return torch.zeros(shape, dtype=dtype, device=None if parameter is None else parameter.device)
+            if (made := zeros_in(parameter, layout, shape, dtype)) is None:
+                message = f"the run shards its optimizer's state {path} over another mesh. Give all machines the same layout"
+                raise PCCLError(Result.INVALID_USAGE, "sync_training", message)
+            return made
 
         numbered = {str(number): one for number, one in enumerate(parameters)}
         self._state = decode(record.parts["optimizer"], None, make)
@@ -254,28 +258,18 @@ def _mirrors_of(tensors: dict[str, torch.Tensor]) -> list[Mirror]:
 
 
 def _split(optimizer: Any) -> tuple[Any, Any]:
-    whole = optimizer.state_dict()
-    return whole["state"], whole["param_groups"]
-
-
-def _parameters_of(optimizer: Any) -> list[torch.Tensor]:
-    return [parameter for group in optimizer.param_groups for parameter in group["params"]]
+    whole = holder_of(optimizer).state_dict()
+    return unpacked(whole["state"]), whole["param_groups"]
 
 
 def _load(optimizer: Any, state: dict[int, Any], groups: list[dict[str, Any]]) -> None:
     """Loads the run's per-parameter state and the settings of its parameter groups into the optimizer.
 
     The settings are replaced too, because peers that average gradients must make the same step."""
-    parameters = _parameters_of(optimizer)
-    before = [dict(group) for group in optimizer.param_groups]
-    # load_state_dict() casts tensors to the type of their parameter, but the members can have float32 state for 16-bit ones.
-    exact = [(number, key, one) for number, entry in state.items() for key, one in entry.items() if torch.is_tensor(one)]
-    optimizer.load_state_dict({"state": state, "param_groups": groups})
-    for number, key, tensor in exact:
-        entry = optimizer.state[parameters[number]]
-        if torch.is_tensor(entry.get(key)) and entry[key].dtype != tensor.dtype:
-            entry[key] = tensor.to(entry[key].device)
-    for group, own in zip(optimizer.param_groups, before, strict=True):
+    holder = holder_of(optimizer)
+    before = [dict(group) for group in holder.param_groups]
+    load_state(holder, {"state": state, "param_groups": groups})
+    for group, own, outer in zip(holder.param_groups, before, optimizer.param_groups, strict=True):
         for key in group.keys() - {"params"}:
             set_entry(own, key, group[key])
-            group[key] = own[key]
+            group[key] = outer[key] = own[key]

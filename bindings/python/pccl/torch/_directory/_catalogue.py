@@ -138,11 +138,11 @@ class Catalogue[Layout: Saved]:
             if self._step_of(folder) <= until_step:
                 self.remove(folder)
 
-    def _older(self, whole: list[Layout], step: int) -> list[Layout]:
+    def _older(self, whole: list[Layout], step: int, keeps_last: bool = True) -> list[Layout]:
         """Returns the checkpoints before `step` that a save may remove.
 
-        It leaves out the most advanced checkpoint of each run, the target of a roll-back, and any that a peer is reading."""
-        furthest = {one.lineage: one for one in reversed(whole)}.values()
+        It leaves out the target of a roll-back, any that a peer is reading, and with `keeps_last` the last one of each run."""
+        furthest = {one.lineage: one for one in reversed(whole) if keeps_last or one.stage is Stage.FINISHED}.values()
         earlier = [one for one in whole if self._step_of(one.folder) < step and one.head["name"] == self.claim.name]
         needed = self._readers.folders().union(self.claim.kept[:1])
         return [one for one in earlier if one not in furthest and one.folder not in needed]
@@ -214,14 +214,15 @@ class Catalogue[Layout: Saved]:
         self._older_left = max(0, len(steps) - _KEPT_STEPS)
         self._saves_since_refusal = 0
 
-    def give_way(self, with_ordered: bool, is_full: bool = True) -> bool:
+    def give_way(self, with_ordered: bool, is_full: bool = True, keeps_last: bool = True) -> bool:
         """Frees space by removing the oldest checkpoint that is not needed. Returns False if there is none.
 
         A checkpoint that an operator has requested is removed last, and only if `with_ordered` is set. Unless the store is known
-        to be full, the last three steps stay."""
+        to be full, the last three steps stay. Without `keeps_last`, no step stays for being recent."""
         whole = self.scan()
         steps = list(dict.fromkeys(one.position.count for one in whole))[: self._layout.FEWEST_STEPS if is_full else _KEPT_STEPS]
-        older = [one for one in self._older(whole, min(steps, default=0)) if with_ordered or not one.head.get("is_ordered")]
+        first_kept = min(steps, default=0) if keeps_last else max(steps, default=0) + 1
+        older = [one for one in self._older(whole, first_kept, keeps_last) if with_ordered or not one.head.get("is_ordered")]
         # Remove a checkpoint that a roll-back in another directory has discarded. The operator of this directory does not know
         # that such checkpoints take its space.
         if with_ordered and not older:

@@ -134,6 +134,8 @@ class Checkpoint(Saved):
         self.rollbacks = self.head["record"].get("rollbacks", 0)
         self._read_range: Callable[[str, int, int], bytes] = store.read
         self._held: Held | None = None
+        self.lacks_optimizers = bool(self.head.get("is_brief"))
+        """Whether the optimizers start afresh, because their state was not saved or does not fit this machine's processes."""
         self.in_memory: dict[str, Shard] = {}
         """The tensors of rank 0 that are still in memory after their save, so that the export need not read them from the
         store."""
@@ -191,10 +193,33 @@ class Checkpoint(Saved):
         """Returns the rank and the manifest entry of each distinct shard of a tensor. If several processes have saved the same
         shard, it prefers the copy of `rank`."""
         found: dict[str, tuple[int, dict[str, Any]]] = {}
-        for one in dict.fromkeys((rank, rank % self.parts, *range(self.parts))):
+        # Only the state of an optimizer can be missing in the first replica.
+        others = range(self.processes if name.startswith("optimizer") and self.head.get("replicas_differ") else self.parts)
+        for one in dict.fromkeys((rank, rank % self.parts, *others)):
             if entry := self.manifest(one)["tensors"].get(name):
                 found.setdefault(str(entry["offset"] and (entry["offset"], entry["shape"])), (one, entry))
         return list(found.values())
+
+    def tensors(self) -> dict[str, dict[str, Any]]:
+        """Returns a manifest entry of each tensor that any shard has saved."""
+        return {name: entry for part in reversed(range(self.parts)) for name, entry in self.manifest(part)["tensors"].items()}
+
+    def holders(self) -> dict[str, list[int]]:
+        """Returns the shards that have different values of each tensor of a process's own, by its key in the `state_dict`.
+
+        The tensors of one layer count together, because one of them can be equal in all experts."""
+        layers: dict[str, dict[int, dict[str, int]]] = {}
+        for part in range(self.parts):
+            for name in (manifest := self.manifest(part)).get("own", ()):
+                checksums = layers.setdefault(name.rpartition(".")[0], {}).setdefault(part, {})
+                checksums[name] = manifest["tensors"][f"model.{name}"]["crc32"]
+        found: dict[str, list[int]] = {}
+        for by_part in layers.values():
+            firsts = {repr(checksums): part for part, checksums in reversed(by_part.items())}
+            for part in sorted(firsts.values()):
+                for name in by_part[part]:
+                    found.setdefault(name, []).append(part)
+        return found
 
     def fill(self, name: str, wanted: Shard, rank: int = 0) -> bool:
         """Copies the stored elements of the tensor `name` into `wanted`. Returns whether the checkpoint had all its elements."""

@@ -60,17 +60,34 @@ def _own_name(metadata: dict[str, str]) -> str:
 
 def model_file(checkpoint: Checkpoint) -> TensorFile:
     """Returns the exported model of a checkpoint as a file to be streamed, which holds only one tensor in memory at a time."""
-    outer_names = checkpoint.head["export"]
-    entries = {name: checkpoint.head["tensors"][f"model.{name}"] for name in outer_names}
+    manifests = list(map(checkpoint.manifest, range(checkpoint.parts)))
+    outer_names = {name: outer for one in manifests for name, outer in one["export"].items()}
+    saved = checkpoint.tensors()
+    entries = {name: saved[f"model.{name}"] for name in outer_names}
+    # If the shards' own values of a tensor differ, the export has them one after another along the first dimension.
+    holders = {name: parts for name, parts in checkpoint.holders().items() if len(parts) > 1}
 
-    def get(name: str) -> torch.Tensor:
-        like = Shard.of(torch.empty(entries[name]["whole"], device="meta"))
+    def shape_in(name: str, part: int) -> list[int]:
+        return list(manifests[part]["tensors"][f"model.{name}"]["whole"])
+
+    def shape_of(name: str) -> list[int]:
+        if name not in holders:
+            return list(entries[name]["whole"])
+        return [sum((shape_in(name, part) or [1])[0] for part in holders[name]), *entries[name]["whole"][1:]]
+
+    def get_from(name: str, shape: list[int], part: int) -> torch.Tensor:
+        like = Shard.of(torch.empty(shape, device="meta"))
         outer = f"outer.parameters.{outer_names[name]}"
-        stored = sum(math.prod(entry["shape"]) for _, entry in checkpoint.entries(outer))
-        values: Any = checkpoint.values(outer if stored >= max(1, like.values.numel()) else f"model.{name}", like, 0)
+        stored = sum(math.prod(entry["shape"]) for _, entry in checkpoint.entries(outer, part))
+        values: Any = checkpoint.values(outer if stored >= max(1, like.values.numel()) else f"model.{name}", like, part)
         return checkpoint.converted(values, TYPES[entries[name]["dtype"]])
 
-    return TensorFile({name: (entry["dtype"], entry["whole"]) for name, entry in entries.items()}, get, _metadata_of(checkpoint))
+    def get(name: str) -> torch.Tensor:
+        if name not in holders:
+            return get_from(name, entries[name]["whole"], 0)
+        return torch.cat([get_from(name, shape_in(name, part), part).flatten() for part in holders[name]]).view(shape_of(name))
+
+    return TensorFile({name: (entry["dtype"], shape_of(name)) for name, entry in entries.items()}, get, _metadata_of(checkpoint))
 
 
 def keep_model(store: Store, metadata: dict[str, str], scratch: str, suffix: str = "") -> str:

@@ -14,16 +14,18 @@ import torch
 
 from .._base import _launcher
 from .._base._launcher import refusal
-from .._masters import layers_of
-from .._model import _tensors_of, _unwrapped, local_part
-from .._state._encoding import Aside, _type_of, decode, drop_unsaved, encode, items_of, refuse_unsent
+from .._layouts._ownership import Ownership
+from .._model import ModelParts, _tensors_of, _unwrapped, local_part
+from .._state._encoding import Aside, _type_of, decode, drop_unsaved, encode, refuse_unsent
+from .._state._placements import layout_of, zeros_in
 from .._state._program_state import ProgramState, Scope
-from .._state._schedule import set_entry, steps_by_itself, unwrapped
-from .._state._schedule_part import _SCHEDULED
 from .._state._trained import held_by
 from ._checkpoint import Checkpoint
+from ._moved_state import moved_states, states_in, stored_in, with_states
+from ._named_optimizer import NamedOptimizer
 from ._shards import Shard, empty_as, shard_as
 from ._snapshot import Snapshot
+from ._team import Team
 from ._tensor_file import TYPE_NAMES, checksum
 
 FROZEN_BYTES = 16 << 20
@@ -32,78 +34,13 @@ checkpoint, like trained parameters."""
 _REPLICATORS = torch.nn.parallel.DistributedDataParallel, torch.nn.DataParallel
 
 
-def _stored(tree: Any) -> Iterator[dict[str, Any]]:
-    """Yields the nodes of an encoded state that refer to tensors in the checkpoint's tensor file."""
-    if isinstance(tree, dict) and "path" in tree:
-        yield tree
-    for one in items_of(tree).values():
-        yield from _stored(one)
+def _follows(parameter: Any, node: dict[str, Any]) -> bool:
+    """Returns whether the encoded tensor `node` has the shape and the layout of a sharded parameter."""
+    return hasattr(parameter, "to_local") and (node["shape"], node["layout"]) == (list(parameter.shape), layout_of(parameter))
 
 
-def _settings_of(group: dict[str, Any]) -> dict[str, Any]:
-    return {key: encode(value) for key, value in group.items() if key not in ("params", "param_names")}
-
-
-class _NamedOptimizer:
-    """Wraps an optimizer so that its `state_dict` identifies parameters by name instead of by index.
-
-    Its parameter groups contain only the entries that have changed since the program began. The helper of
-    torch.distributed.checkpoint does not fit: it makes a step to create the state, and knows only the module's parameters."""
-
-    def __init__(self, optimizer: Any, schedulers: list[Any]) -> None:
-        stepped = [getattr(one, "optimizer", optimizer) for one in map(unwrapped, schedulers) if steps_by_itself(one)]
-        is_scheduled = any(layer in layers_of(one) for one in stepped for layer in layers_of(optimizer))
-        self._optimizer = optimizer
-        self._scheduled = _SCHEDULED if is_scheduled else ()
-        self._first = dict(enumerate(map(_settings_of, optimizer.param_groups)))
-        self.kind = type(list(layers_of(optimizer))[-1]).__name__
-        self.names: dict[int, str] = {}
-        self._waiting: dict[str, Any] = {}
-
-    def _numbers(self, state: dict[str, Any]) -> dict[str, Any]:
-        numbers = [number for group in state["param_groups"] for number in group["params"]]
-        held = [self.names[id(one)] for group in self._optimizer.param_groups for one in group["params"]]
-        return dict(zip(held, numbers, strict=True))
-
-    def state_dict(self) -> dict[str, Any]:
-        state: dict[str, Any] = self._optimizer.state_dict()
-        if not {"state", "param_groups"} <= state.keys():
-            return state
-        names = {number: name for name, number in self._numbers(state).items()}
-        groups = []
-        for number, group in enumerate(state["param_groups"]):
-            changed = [key for key, one in _settings_of(group).items() if one != self._first.get(number, {}).get(key)]
-            groups.append({key: group[key] for key in changed if key not in self._scheduled})
-        states = self._waiting | {names.get(key, key): one for key, one in state["state"].items()}
-        return state | {"state": states, "param_groups": groups}
-
-    def _keep_for_later(self, states: dict[str, Any]) -> None:
-        """Keeps the states of parameters that the optimizer does not hold yet, and loads each once the program has added its
-        parameter."""
-        self._waiting = states
-        if states:
-            list(layers_of(self._optimizer))[-1].register_step_pre_hook(self._load_waiting)
-
-    def _load_waiting(self, *_: Any) -> None:
-        held = (self.names.get(id(one), "") for group in self._optimizer.param_groups for one in group["params"])
-        if self._waiting and not self._waiting.keys().isdisjoint(held):
-            own = self._optimizer.state_dict()
-            for name, number in self._numbers(own).items():
-                if name in self._waiting:
-                    own["state"][number] = self._waiting.pop(name)
-            self._optimizer.load_state_dict(own)
-
-    def load_state_dict(self, saved: dict[str, Any]) -> None:
-        if {"state", "param_groups"} <= (own := self._optimizer.state_dict()).keys():
-            numbers = self._numbers(own)
-            unheld = (saved["state"].keys() - numbers.keys()) & set(self.names.values())
-            self._keep_for_later({name: saved["state"][name] for name in unheld})
-            for group, changes in zip(own["param_groups"], saved["param_groups"], strict=False):
-                for key, value in changes.items():
-                    set_entry(group, key, value)
-            state = {numbers.get(name, name): one for name, one in saved["state"].items() if name not in unheld}
-            saved = saved | {"state": state, "param_groups": own["param_groups"]}
-        self._optimizer.load_state_dict(saved)
+def _of_model(entries: dict[str, Any]) -> dict[str, Any]:
+    return {name: entry for name, entry in entries.items() if name.startswith(("model.", "outside."))}
 
 
 class Objects:
@@ -113,9 +50,19 @@ class Objects:
         self._module = module
         self._held = optimizers
         self.program = program
-        self._optimizers = {f"optimizer{n}": _NamedOptimizer(one, schedulers) for n, one in enumerate(optimizers)}
+        self._optimizers = {f"optimizer{n}": NamedOptimizer(one, schedulers) for n, one in enumerate(optimizers)}
         self.changing: set[str] = set()
         """The names of frozen parameters that the program changes nevertheless, such as a teacher's. Each save copies them."""
+        self.ownership = Ownership()
+        self.replicas_differ = False
+        """Whether this machine's replicas were seen with different states of their optimizers, so that each saves its own."""
+
+    def compare_replicas(self, team: Team) -> None:
+        """Finds out whether the replicas' optimizers differ, as those do that divide their state. All processes must call it."""
+        if team.size > team.parts and not self.replicas_differ:
+            self._parameters()
+            digests = team.each(lambda: [one.digest() for one in self._optimizers.values()])
+            self.replicas_differ = any(one != digests[rank % team.parts] for rank, one in enumerate(digests))
 
     def _parameters(self) -> tuple[dict[str, torch.Tensor], dict[str, torch.Tensor]]:
         """Returns the module's parameters by the names that the C++ trainer uses, and the optimizers' parameters that are outside
@@ -135,15 +82,15 @@ class Objects:
         def plain(key: str) -> str:
             for prefix in reversed(wrappers):
                 key = prefix + key.removeprefix(f"{prefix}module.") if key.startswith(f"{prefix}module.") else key
-            return _unwrapped(key)
+            return _unwrapped(key.partition(".")[2] if isinstance(self._module, ModelParts) else key)
 
         return state, {plain(key): key for key in state}
 
     def describe(self, loop: dict[str, Any], with_model: bool) -> Snapshot:
         """Returns a snapshot that refers to the objects' tensors without copying them.
 
-        The module and the optimizers are included only if `with_model` is set. Only the first replica sets it, because all
-        replicas have the same ones."""
+        The module is included only if `with_model` is set, as it is in the first replica. The other replicas add their optimizers
+        only if those differ."""
         snapshot = Snapshot()
         aside = Aside()
         inside, outside = self._parameters()
@@ -156,6 +103,7 @@ class Objects:
             for name, tensor in ({f"model.{name}": one for name, one in tensors.items()} | outside).items():
                 aside[name] = tensor
             states["extra"] = {name: state[key] for name, key in keys.items() if name not in tensors}
+        if with_model or self.replicas_differ:
             states |= {name: one.state_dict() for name, one in self._optimizers.items()}
         trees = {name: encode(state, aside, (name,)) for name, state in states.items()}
         for name, tree in trees.items():
@@ -165,6 +113,10 @@ class Objects:
             "optimizers": [one.kind for one in self._optimizers.values()],
             "trees": trees,
         }
+        apart = self.ownership.own - self.ownership.kept_equal
+        own = {id(one.tensor) for one in _tensors_of(self._module) if one.name in apart} if apart else set()
+        snapshot.manifest |= {"own": [name for name, one in tensors.items() if id(one) in own]} if own else {}
+        snapshot.manifest |= {"replicas_differ": True} if self.replicas_differ else {}
         frozen = {id(one): one.nbytes for one in inside.values() if not one.requires_grad}
         frozen = frozen if sum(frozen.values()) >= FROZEN_BYTES else {}
         first: dict[int, str] = {}
@@ -192,7 +144,7 @@ class Loading:
         self._state, self._keys = objects._module_state()
         named = {f"model.{name}": self._state[key] for name, key in self._keys.items()}
         self._model = {name: one for name, one in named.items() if torch.is_tensor(one)} | self._outside
-        self._patterns = dict(self._model)
+        self._patterns: dict[str, Any] = dict(self._model)
         """For each stored tensor's name, the program's tensor whose sharding and device it will get."""
         self._others = objects.program.save(Scope.OBJECT)
         for name, state in self._others.items():
@@ -202,8 +154,12 @@ class Loading:
         """For each tensor's name: the checked values of this process's shard, the full tensor's shape, and its type after
         loading."""
 
-    def _differences(self, head: dict[str, Any]) -> Iterator[str]:
-        saved = {name: entry["whole"] for name, entry in head["tensors"].items() if name.startswith(("model.", "outside."))}
+    def is_saved_by(self, checkpoint: Checkpoint, part: int) -> bool:
+        """Returns whether the shard `part` of the checkpoint has the same tensors of the model as this process."""
+        return _of_model(checkpoint.manifest(part)["tensors"]).keys() == self._model.keys()
+
+    def _differences(self, entries: dict[str, Any], optimizers: list[str], has_stages: bool) -> Iterator[str]:
+        saved = {name: entry["whole"] for name, entry in _of_model(entries).items() if name in self._model or not has_stages}
         for name in self._model | saved:
             what = f"'{name.removeprefix('model.')}'"
             own = self._model.get(name)
@@ -212,15 +168,26 @@ class Loading:
             elif isinstance(own, torch.nn.Parameter) and list(own.shape) != saved[name]:
                 # Only the shapes of parameters must match, because a module can resize its buffers.
                 yield f"{what} has the shape {saved[name]} there and {list(own.shape)} here"
-        if (kinds := [one.kind for one in self._objects._optimizers.values()]) and head["optimizers"] not in ([], kinds):
-            yield f"its optimizers are {head['optimizers']}, and this program's are {kinds}"
+        if (kinds := [one.kind for one in self._objects._optimizers.values()]) and optimizers not in ([], kinds):
+            yield f"its optimizers are {optimizers}, and this program's are {kinds}"
 
-    def read(self, checkpoint: Checkpoint, rank: int) -> dict[int, str]:
+    def read(
+        self, checkpoint: Checkpoint, rank: int, has_same_shard: bool, has_own_state: bool, has_stages: bool
+    ) -> dict[int, str]:
         """Reads and checks all tensors that this process needs, and changes no object.
 
         Returns the stored name of each model tensor that it has read, by the tensor's `id`. It does not read frozen tensors that
-        have the saved values already."""
-        if differences := list(self._differences(checkpoint.head)):
+        have the saved values already. `has_own_state` says that the process `rank` has saved this one's optimizers, and
+        `has_stages` that other processes of this machine hold other parameters."""
+        manifest = checkpoint.manifest(rank % checkpoint.parts)
+        entries = manifest["tensors"] if has_same_shard else checkpoint.tensors()
+        for name, parts in [] if has_same_shard else checkpoint.holders().items():
+            if len(parts) > 1:
+                raise ValueError(
+                    f"checkpoint {checkpoint.folder} cannot be resumed: each of its {checkpoint.parts} shards has its own "
+                    f"'{name}'. Start as many processes as before"
+                )
+        if differences := list(self._differences(entries, manifest["optimizers"], has_stages)):
             raise ValueError(
                 f"checkpoint {checkpoint.folder} is of another model: {'; '.join(differences[:3])}. "
                 "Make the same model as before, or give this run another checkpoint_dir"
@@ -229,10 +196,13 @@ class Loading:
         self._trees = {
             name: trees[name] for name in ("loop", "extra", *self._objects._optimizers, *self._others) if name in trees
         }
-        for optimizer in self._objects._optimizers:
-            for key, tree in items_of(items_of(trees.get(optimizer)).get('"state"')).items():
-                self._patterns |= {one["path"]: self._parameters.get(str(json.loads(key))) for one in _stored(tree)}
-        forms = {one["path"]: (one["shape"], _type_of(one["type"])) for tree in self._trees.values() for one in _stored(tree)}
+        if not has_own_state:
+            self._move_optimizers(checkpoint)
+        self._objects.replicas_differ |= bool(checkpoint.head.get("replicas_differ"))
+        for name, optimizer in self._objects._optimizers.items():
+            optimizer.keeps_types = all(entries[key]["dtype"] == TYPE_NAMES.get(one.dtype) for key, one in self._model.items())
+            self._note_patterns(checkpoint, self._trees.get(name), rank)
+        forms = {one["path"]: (one["shape"], _type_of(one["type"])) for tree in self._trees.values() for one in stored_in(tree)}
         for name, own in self._model.items():
             if not checkpoint.is_frozen_as(name, Shard.of(own), rank):
                 forms[name] = checkpoint.entries(name, rank)[0][1]["whole"], own.dtype
@@ -240,6 +210,34 @@ class Loading:
             like = shard_as(self._patterns.get(name), torch.Size(shape))
             self._stored[name] = checkpoint.values(name, like, rank), torch.Size(shape), dtype
         return {id(own): name for name, own in self._model.items() if name in self._stored}
+
+    def _move_optimizers(self, checkpoint: Checkpoint) -> None:
+        """Gives each optimizer the states of this process's parameters, whichever process has saved them.
+
+        If a state is tied to the process that has saved it, all optimizers start afresh, as those of a newcomer do."""
+        is_sharded = any(hasattr(one, "to_local") for one in self._parameters.values())
+        found = {name: moved_states(checkpoint, name, is_sharded) for name in self._objects._optimizers if name in self._trees}
+        checkpoint.lacks_optimizers |= None in found.values()
+        saved = {name for part in range(checkpoint.parts) for name in checkpoint.manifest(part)["export"].values()}
+        of_other_stages = set(map(json.dumps, saved - self._parameters.keys()))
+        for name, states in found.items():
+            kept = {} if states is None or checkpoint.lacks_optimizers else states
+            self._trees[name] = with_states(self._trees[name], {key: kept[key] for key in kept if key not in of_other_stages})
+
+    def _note_patterns(self, checkpoint: Checkpoint, tree: Any, rank: int) -> None:
+        """Chooses how each tensor of an optimizer's state will be distributed: as it was saved, if this machine's mesh allows it.
+
+        Otherwise it follows its parameter, unless it was a plain tensor beside a sharded parameter."""
+        names = {id(one): name for name, one in self._model.items()}
+        for key, state in states_in(tree).items():
+            parameter = self._parameters.get(str(json.loads(key)))
+            was_sharded = any(entry["offset"] is not None for _, entry in checkpoint.entries(names.get(id(parameter), ""), rank))
+            for one in stored_in(state):
+                if "layout" in one and not _follows(parameter, one):
+                    made = zeros_in(parameter, one["layout"], torch.Size(one["shape"]), torch.uint8)
+                    self._patterns[one["path"]] = parameter if made is None else made
+                elif not was_sharded or checkpoint.entries(one["path"], rank)[0][1]["offset"] is not None:
+                    self._patterns[one["path"]] = parameter
 
     def _placed(self, name: str, is_on_device: bool) -> torch.Tensor:
         """Returns a new tensor with the stored values of `name`, sharded like the program's tensor. The loading object can keep

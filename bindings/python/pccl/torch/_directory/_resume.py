@@ -243,15 +243,18 @@ class Resumer:
                 read_from(checkpoint)
 
         def read_from(checkpoint: Checkpoint) -> None:
-            is_same = (checkpoint.parts, checkpoint.processes) == (team.parts, team.size)
-            part = team.rank % team.parts if checkpoint.parts == team.parts else None
-            values = loading.read(checkpoint, team.rank if is_same else part or 0)
+            part = team.rank % team.parts
+            has_same_shard = checkpoint.parts == team.parts and loading.is_saved_by(checkpoint, part)
+            is_same = has_same_shard and checkpoint.processes == team.size
+            rank = team.rank if is_same else part * has_same_shard
+            has_own_state = is_same or (has_same_shard and not checkpoint.head.get("replicas_differ"))
+            values = loading.read(checkpoint, rank, has_same_shard, has_own_state, team.has_stages)
             resumed = checkpoint, loading.decoded("loop")
             if isinstance(role, FollowingReplica) or not with_outer:
                 steps = checkpoint.head["record"]["outer_step"], checkpoint.position.count
                 found.append((resumed, lambda: role.load_steps(*steps)))
             else:
-                found.append((resumed, read_outer(role, checkpoint, part, values)))
+                found.append((resumed, read_outer(role, checkpoint, part if has_same_shard else None, values)))
 
         def find_damage() -> str:
             try:
@@ -286,6 +289,8 @@ class Resumer:
         _tell(f"this peer has loaded the checkpoint of {unit} {checkpoint.position.count} from {self._url}")
         if checkpoint.head.get("is_brief"):
             _tell("a notice has left time only for the model, so the optimizers start afresh, with a warm-up")
+        elif checkpoint.lacks_optimizers:
+            _tell("the optimizers start afresh, with a warm-up: their saved state fits only as many processes as have saved it")
         if not self._exports and checkpoint.stage is not Stage.FINISHED:
             return
         try:

@@ -88,6 +88,7 @@ class Saver:
         self.catalogue = Catalogue(self._store, claim, Checkpoint)
         team = Team(objects._module, entry)
         self.team = team
+        objects.ownership = team.ownership
         self._budget = budget
         self._looked_at = 0.0
         self.resumer = Resumer(self.catalogue, team, role, objects, exports is not False, self._budget)
@@ -217,6 +218,9 @@ class Saver:
     def after_step(self, status: TrainerStatus, is_last: bool) -> None:
         self._follow(status)
         self.steps_made += 1
+        # A last save cannot ask the other processes, so the answer must be known before.
+        if self.steps_made.bit_count() == 1:
+            self._objects.compare_replicas(self.team)
         if is_last:
             return
         if self.steps_made == 1 and self._repeated_after is None:
@@ -226,6 +230,7 @@ class Saver:
         if status.save_requested:
             self.timer.order()
         if self._is_time(status):
+            self._objects.compare_replicas(self.team)
             with self.timer.copying(is_written=True):
                 taken = self._take(Stage.TRAINING)
             if taken:

@@ -163,9 +163,9 @@ class Snapshot:
         """Prepares to write the program's own tensors without a copy. It replaces `copy_to` if the program waits for the save.
 
         It waits for the queued work of each device, so that the writing thread does not read values that are not computed yet."""
+        self.tensors = {name: replace(one, values=_with_memory(one.values)) for name, one in self.tensors.items()}
         for values in {one.values.device: one.values for one in self.tensors.values() if one.values.numel()}.values():
             values[(0,) * values.ndim].cpu()
-        self.tensors = {name: replace(one, values=_with_memory(one.values)) for name, one in self.tensors.items()}
 
     def copy_to(self, staging: Staging) -> None:
         plain = []

@@ -4,6 +4,7 @@ They are the processes of an island, all processes of torch.distributed with the
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Callable
 from typing import Any
 
@@ -12,6 +13,8 @@ import torch.distributed as dist
 
 from .._base._groups import OTHER_PROCESSES, host_group, waiting_for
 from .._island import Island, IslandError
+from .._layouts._ownership import Ownership, ownership_of
+from .._model import _tensors_of
 from .._training import _entry
 
 
@@ -66,21 +69,43 @@ class Team(Processes):
     def __init__(self, module: torch.nn.Module, entry: object) -> None:
         island = entry if isinstance(entry, Island) else None
         super().__init__(_entry.processes() if island or entry is None else 1, island)
-        is_sharded = bool(_distributed(module))
+        ownership = ownership_of(module) if self.size > 1 else Ownership()
+        self.ownership = ownership
         self.parts = 1
         """The number of shards of the model. The processes with the lowest `parts` ranks form the first replica."""
         if self._island:
             self.rank = self._island.replica * self._island.parts + self._island.part
             self.parts = self._island.parts
         elif self.size > 1:
-            self.parts = self.size if is_sharded or _entry._mesh_of(module) is None else 1
-        forms = self.each(lambda: [(name, list(one.shape)) for name, one in module.named_parameters()])
+            self.parts = self.size if _distributed(module) or ownership.own or _entry._mesh_of(module) is None else 1
+        forms = self.each(lambda: self._forms(module, ownership))
+        self.has_stages = any(one.keys() != forms[0].keys() for one in forms)
+        """Whether the processes hold different parameters, as the stages of a pipeline do."""
         is_partial = self.parts == 1 and any(one.to_local().shape != one.shape for one in _distributed(module))
-        if (self.parts > 1 and not is_sharded) or is_partial or any(one != forms[0] for one in forms):
+        known: dict[str, Any] = {}
+        clashes = [name for one in forms for name, form in one.items() if known.setdefault(name, form) != form]
+        if is_partial or clashes or (self.has_stages and self.parts == 1):
             raise ValueError(
-                "invalid argument: checkpoint_dir cannot put this model together, because its processes are not one island with "
-                "copies or DTensors of the same parameters. Use DDP or FSDP2 (fully_shard), or save `state_dict` in each process"
+                "invalid argument: checkpoint_dir cannot put this model together, because its processes have no copies or "
+                f"DTensors of '{min(clashes or known)}'. Use DDP or FSDP2 (fully_shard), give the stages of a pipeline different "
+                "names, or save `state_dict` in each process"
             )
+
+    def _forms(self, module: torch.nn.Module, ownership: Ownership) -> dict[str, Any]:
+        """Returns a description of each parameter, which must be equal in all processes that have a parameter of that name."""
+        parameters = {one.name: one.tensor for one in _tensors_of(module) if one.kind != "buffer"}
+        shared = [name for name in parameters if name not in ownership.loose]
+        stage = hashlib.sha256(repr((self._island and self._island._stage, shared)).encode()).hexdigest()
+
+        def form(name: str, tensor: Any) -> Any:
+            if hasattr(tensor, "to_local"):
+                # Within one replica, a mesh with other ranks belongs to another stage.
+                return stage, list(tensor.shape), tensor.device_mesh.mesh.tolist() if self.parts == self.size else None
+            # Without DDP or DTensors, nothing says how the shards of a plain tensor fit together.
+            part = None if ownership.is_divided else self.rank % self.parts
+            return stage, list(tensor.shape[name in ownership.own :]), part
+
+        return {name: form(name, tensor) for name, tensor in parameters.items()}
 
     @property
     def is_first_replica(self) -> bool:

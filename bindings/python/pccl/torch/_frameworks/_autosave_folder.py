@@ -62,8 +62,6 @@ _OBSTACLES = {
 }
 _NOT_WANTED = Obstacle.NAMED_CHECKPOINT, Obstacle.REPLACED, Obstacle.DOUBT
 """The obstacles of an autosave that fits, and that the user has set aside."""
-_SHARE_OF_MODEL = 1 / 3
-"""The part of a checkpoint that the program's export needs. Adam's two moments alone take the rest."""
 
 
 class Stages:
@@ -460,12 +458,12 @@ class AutosaveFolder:
             self._disk_space.write("checkpoint", attempt) if self.team.size == 1 else attempt()
         finally:
             self.is_writing = False
-        if is_final and self.team.rank == 0:
-            self.make_room(store.root, _SHARE_OF_MODEL)
         return f"{store.url}/{kept}"
 
-    def make_room(self, path: str, share: float = 1.0) -> None:
-        """Deletes autosaves, even the last one, until `share` of an autosave's bytes fit at the local `path`."""
+    def make_room(self, path: str, size: int | None) -> None:
+        """Deletes autosaves until `size` bytes fit at the local `path`, or else as many as an autosave has.
+
+        The last autosave goes too, unless it has the final model."""
         store = self.catalogue.store
         if store.is_remote or not self._last_bytes:
             return
@@ -474,10 +472,9 @@ class AutosaveFolder:
             place = next(one for one in (pathlib.Path(path).absolute() / "file").parents if one.exists())
             if place.stat().st_dev != os.stat(store.root).st_dev:
                 return
-            self._disk_space.make_for(size := round(share * self._last_bytes))
-            for one in [] if store.has_room(size) else self.catalogue.scan():
-                _tell(f"{store.url} is nearly full, so the autosave {one.folder} is deleted for the program's own files")
-                self.catalogue.remove(one.folder)
+            size = size or self._last_bytes
+            self._disk_space.make_for(size)
+            while not store.has_room(size) and self.catalogue.give_way(False, keeps_last=False):
                 self._last_path = None
 
     @property

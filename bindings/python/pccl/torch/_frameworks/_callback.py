@@ -115,7 +115,7 @@ class Callback:
         if self._saves is not None:
             self._saves.save_if_due(*kinds)
 
-    def _make_room(self, path: str) -> bool:
+    def _make_room(self, path: str, is_model_only: bool) -> bool:
         """Lets the autosaves give way to a checkpoint of the program at `path`. Returns whether the disk is nearly full.
 
         It needs no other process of the machine, because a program can save in only one of them."""
@@ -124,7 +124,8 @@ class Callback:
             return False
         is_short = folder.is_short_of_room
         if is_short and folder.team.rank == 0:
-            folder.make_room(path)
+            trained = self._loop_parts.method._role.model.trained
+            folder.make_room(path, sum(one.tensor.nbytes for one in trained) if is_model_only else None)
         return is_short
 
     def _end_if_left(self) -> None:

@@ -249,8 +249,9 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         assert self._saves is not None
         if self._is_behind:
             return self._save_unless_present(trainer, save, *arguments, **named)
-        self._make_room(str(arguments[0] if arguments else named["filepath"]))
-        if any(arguments[1:2]) or named.get("weights_only"):
+        is_model_only = any(arguments[1:2]) or bool(named.get("weights_only"))
+        self._make_room(str(arguments[0] if arguments else named["filepath"]), is_model_only)
+        if is_model_only:
             return save(*arguments, **named)
         with self._saves.writing():
             save(*arguments, **named)

@@ -333,7 +333,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
             return self._save_unless_present(trainer, save_model, output_dir, _internal_call)
         # PCCL's state is written before the model, so that every checkpoint that the Trainer has completed contains it.
         # On a nearly full disk, the program's own checkpoint gets only the files that it has without PCCL.
-        is_short = self._make_room(output_dir or trainer.args.output_dir)
+        is_short = self._make_room(output_dir or trainer.args.output_dir, not _internal_call or trainer.args.save_only_model)
         if _internal_call and self._autosave_folder:
             is_short = self._autosave_folder.team.first(lambda: is_short)
         if _internal_call and output_dir and not self._trainer.args.save_only_model and not is_short:

@@ -43,7 +43,7 @@ def training_frame() -> FrameType | None:
 def check_release() -> None:
     """Raises RuntimeError if the installed `Trainer` lacks methods that the callback cannot work without, and names them all."""
     needed = (row for row in PATCHES.rows if not row.owner)
-    if missing := [str(row) for row in needed if not hasattr(_transformers.Trainer, row.name)]:
+    if missing := list(dict.fromkeys(str(row) for row in needed if not hasattr(_transformers.Trainer, row.name))):
         effect = "The callback cannot follow the training loop"
         raise RuntimeError(_versions.lacks("Transformers", _transformers.__version__, missing, effect))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import Any
 
-from .._model import Mirror, Model
+from .._model import Model
 from ._cut import Cut
 from ._holders import Holders
 
@@ -15,33 +15,16 @@ def _shards(tensor: Any) -> int:
     return int(math.prod(tensor.device_mesh.size(i) for i, placement in enumerate(placements) if not placement.is_replicate()))
 
 
-def _copied(trained: list[Mirror], parts: int) -> list[str]:
-    """Returns the names of the tensors of a sharded model that have fewer shards than `parts`, so that some processes hold
-    copies."""
-    is_sharded = any(_shards(mirror.tensor) > 1 for mirror in trained)
-    return [mirror.name for mirror in trained if is_sharded and _shards(mirror.tensor) < parts]
-
-
-def check_parts_are_disjoint(trained: list[Mirror], parts: int) -> None:
-    """Raises if several shards of the model hold the same elements of a parameter.
-
-    With the outer optimizer "auto", each shard chooses its step from its own norms, so those copies would drift apart."""
-    if copied := _copied(trained, parts):
-        raise ValueError(
-            f"invalid argument: several parts of the island hold the same elements of parameter '{copied[0]}', which the outer "
-            'optimizer "auto" would move apart. Shard or freeze that parameter, or set outer_optimizer="nesterov"'
-        )
-
-
-def choose_cut(model: Model, holders: Holders, moves_copies_apart: bool) -> tuple[Cut | None, bool]:
+def choose_cut(model: Model, holders: Holders, moves_copies_apart: bool, has_own: bool) -> tuple[Cut | None, bool]:
     """Returns the sharding plan to propose, and whether its shards are the ones that this machine's processes hold.
 
-    The plan is None if no process knows the whole model, as in a pipeline, or if it has no short description."""
+    The plan is None if no process knows the whole model, as in a pipeline or with tensors of a process's own (`has_own`), or
+    if it has no short description."""
     if holders.count == 1:
         return Cut(1) if all(one.local.shape == one.shape for one in holders.mirrors.values()) else None, True
     mirrors: list[Any] = list(holders.mirrors.values())
     largest = max((one.tensor.device_mesh.size() for one in mirrors if hasattr(one.tensor, "device_mesh")), default=0)
-    if holders.in_stage < holders.count or largest < holders.count:
+    if has_own or holders.in_stage < holders.count or largest < holders.count:
         return None, True
     trained = [one for one in mirrors if one.tensor.requires_grad or one.name in model.expected]
     if moves_copies_apart and any(_shards(one.tensor) < holders.count for one in trained):

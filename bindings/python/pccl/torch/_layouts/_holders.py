@@ -18,6 +18,7 @@ from .._base._boxes import Box
 from .._base._torch_private import offset_of_shard
 from .._island import Island, IslandError
 from .._model import Mirror, Model, _overlaps
+from ._ownership import ownership_of
 
 _HEAD_BYTES = 4096
 _ALIGNMENT = 16
@@ -60,6 +61,8 @@ class Holders:
         self._island: Any = island
         self.rank, self.count = (island.part, island.parts) if island else (0, 1)
         self.mirrors = {mirror.name: mirror for mirror in (*model._all.values(), *model.outside)}
+        self.own = ownership_of(model).own if island else frozenset()
+        """The names of the tensors that each process has for itself."""
         own = {name: box_of(mirror) for name, mirror in self.mirrors.items()}
         form = island and island._stage, tuple((name, one.shape) for name, one in self.mirrors.items())
         told = self._of_all((self.rank, dist.get_rank() if island else 0, own, form))

@@ -121,7 +121,7 @@ class Autosave(Checkpointer):
         saver.data = data_hash
         if resumed := saver.resumer.resume():
             self._loaded, parts = resumed
-            parts |= {"warm_up": (self._warmup_steps, 0)} if self._loaded.head.get("is_brief") else {}
+            parts |= {"warm_up": (self._warmup_steps, 0)} if self._loaded.lacks_optimizers else {}
             is_same = (self._loaded.parts, self._loaded.processes) == (team.parts, team.size)
             loop.load(parts if is_same else self._for_other_layout(parts))
         saver.show(resumed[0].lineage if resumed else 0)

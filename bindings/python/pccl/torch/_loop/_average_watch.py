@@ -81,6 +81,9 @@ class AverageWatch:
             if one.shape == self._weights.shape
         }
         for key in present.keys() & self._last.keys():
+            # An average that is not updated at each step can follow the run's steps by its interval instead.
+            if torch.equal(self._last[key], present[key]):
+                self._updates.pop(key, None)
             # The program can update its average before or after it reports a step.
             shares = (share_of(self._last[key], present[key], one) for one in (weights, self._last_weights))
             if share := next(filter(None, shares), None):

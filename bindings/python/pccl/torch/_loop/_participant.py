@@ -27,7 +27,7 @@ from .._base._termination import ignoring_dead_workers, shield_forked_workers, s
 from .._directory._budget import Budget, growth_of
 from .._island import Island
 from .._methods import AutoDiLoCo, DiLoCo, Local
-from .._model import Additions, local_part, reshard
+from .._model import Additions, ModelParts, local_part, reshard
 from .._state import _trained
 from .._state._outer_device import outer_state_device
 from .._trainer import Trainer, TrainerStatus, call_with_additions
@@ -53,6 +53,16 @@ from ._shared_epochs import SharedEpochs
 
 _Result = TypeVar("_Result")
 _PUBLISH_EVERY_S = 1.0
+
+
+def _one_module(model: Any) -> torch.nn.Module:
+    """Returns the model, or one module with all parts of a list. The parts keep the names of their tensors if those differ."""
+    if isinstance(model, torch.nn.Module):
+        return model
+    if not isinstance(model, list | tuple) or not model or not all(isinstance(one, torch.nn.Module) for one in model):
+        raise TypeError(f"invalid argument: model is {shown(model)}. Pass a torch.nn.Module, or a list of them")
+    names = [name for one in model for name in one.state_dict()]
+    return (ModelParts if len(set(names)) == len(names) else torch.nn.ModuleList)(model)
 
 
 def _make_trainer(
@@ -112,7 +122,7 @@ class Participant:
     Args:
         method: The class of a training method. The default is `AutoDiLoCo`, or DiLoCo if you pass
             a setting of DiLoCo, such as `sync_every`.
-        model: The module to train. If torch.distributed has several processes, they join together as one island.
+        model: The module to train, or a list of its parts. Several processes of torch.distributed join together as one island.
         optimizer: The inner optimizer, or a list of them. Their parameters are averaged, including those outside `model`.
         scheduler: A learning rate scheduler, or a list of them. It keeps the pace at which the program steps it.
         loader: A DataLoader, or a list of them. Without `epochs`, each peer reads all of it, starting at its own offset.
@@ -167,8 +177,8 @@ class Participant:
 
     def __init__(
         self,
-        method: type[Trainer] | torch.nn.Module | None = None,
-        model: torch.nn.Module | None = None,
+        method: type[Trainer] | torch.nn.Module | list[torch.nn.Module] | None = None,
+        model: torch.nn.Module | list[torch.nn.Module] | None = None,
         *,
         optimizer: Any = None,
         scheduler: Any = None,
@@ -192,10 +202,11 @@ class Participant:
     ) -> None:
         given = dict(locals())
         if model is None:
-            if not isinstance(method, torch.nn.Module):
+            if not isinstance(method, torch.nn.Module | list | tuple):
                 raise TypeError("invalid argument: the model is missing. Call Participant(model) or Participant(method, model)")
             model = method
             method = None
+        model = _one_module(model)
         make = check_method(method, settings, flag(different_data, "different_data") or epochs is not None)
         self._loop_options = Options.checked(given, is_of_framework=_framework is not None)
         data = DataPlace(self._loop_options.loaders if epochs is None else [], self._loop_options.vary_data)

@@ -44,7 +44,9 @@ class SharedEpochs:
         self.accumulation = accumulation
         loader = self._wrapper.inner
         self.loader = loader
-        order = EpochOrder(loader, *role.readers.place(), role.readers.gather)
+        # An item of a range stands for one batch of every process, which draws that batch itself.
+        place = (0, 1) if isinstance(options.loaders[0], range) else role.readers.place()
+        order = EpochOrder(loader, *place, role.readers.gather)
         self._order = order
         self._prefetcher = Prefetcher(loader)
         self.length = max(1, round(options.epochs * order.places))

@@ -37,6 +37,14 @@ def checksums(tensor: torch.Tensor) -> torch.Tensor:
     return torch.cat([slab.to(torch.int64).mul_(weights[: slab.shape[1]]).sum(1) for slab in slabs])
 
 
+def digest(tensor: torch.Tensor) -> int:
+    """Returns one checksum of a dense tensor of any type and layout."""
+    plain = tensor.detach() if type(tensor.detach()) is torch.Tensor else torch.empty(tensor.shape, device="cpu").copy_(tensor)
+    flat = plain.resolve_conj().resolve_neg().contiguous().view(-1)
+    sums = checksums(flat.view(torch.uint8).short() if flat.element_size() == 1 else flat).tolist() if len(flat) else []
+    return hash(tuple(sums))
+
+
 def ranges_of(tensor: torch.Tensor, differs: list[bool]) -> list[torch.Tensor]:
     """Returns byte views of the tensor's blocks for which `differs` is true. Adjacent blocks form one view."""
     edges = [i for i, (before, now) in enumerate(zip([False, *differs], [*differs, False], strict=True)) if before != now]

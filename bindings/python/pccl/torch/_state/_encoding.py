@@ -16,6 +16,8 @@ from typing import Any
 
 import torch
 
+from ._placements import layout_of
+
 OWN = {"kind": "own"}
 """The marker in an encoded tree for a value that is not sent, because the receiver keeps its own."""
 _MOST_DEPTH = 16
@@ -49,7 +51,7 @@ def encode(
         tree = {"kind": "tensor", "type": str(value.dtype), "shape": list(value.shape)}
         if aside is not None and value.ndim:
             aside[name := ".".join(path)] = value
-            return tree | {"path": name}
+            return tree | {"path": name} | ({"layout": layout_of(value)} if hasattr(value, "to_local") else {})
         if value.numel() <= most_elements and not hasattr(value, "to_local"):
             raw = bytes_of(value)
             return tree | {"bytes": ctypes.string_at(raw.data_ptr(), len(raw)).hex()}
@@ -99,18 +101,19 @@ def _type_of(name: str) -> torch.dtype:
     return dtype
 
 
-def decode(tree: Any, own: Any = None, make: Callable[[str, torch.Size, torch.dtype], torch.Tensor] | None = None) -> Any:
+def decode(tree: Any, own: Any = None, make: Callable[[str, torch.Size, torch.dtype, Any], torch.Tensor] | None = None) -> Any:
     """Returns the value that `encode` has turned into `tree`.
 
     `own` is the receiver's present value. It supplies the values that were not sent and the classes of containers, and the
-    objects in it load their new state. `make` returns the tensor for each one that `encode` has kept out of the tree."""
+    objects in it load their new state. `make` returns the tensor for each one that `encode` has kept out of the tree,
+    from its path, shape, type and, for a DTensor, its layout."""
     if not isinstance(tree, dict):
         return own.detach().clone().fill_(tree) if torch.is_tensor(own) and isinstance(tree, int | float) else tree
     kind = tree["kind"]
     if "items" in tree:
         return _decode_items(kind, tree["items"], own, make)
     if kind == "tensor" and "path" in tree:
-        return own if make is None else make(tree["path"], torch.Size(tree["shape"]), _type_of(tree["type"]))
+        return own if make is None else make(tree["path"], torch.Size(tree["shape"]), _type_of(tree["type"]), tree.get("layout"))
     if kind == "tensor":
         content = bytes.fromhex(tree["bytes"])
         raw = torch.empty(len(content), dtype=torch.uint8, device="cpu")

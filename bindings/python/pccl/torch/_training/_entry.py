@@ -10,11 +10,10 @@ import torch
 import torch.distributed as dist
 
 from ..._communicator import Communicator
-from .._base._groups import OTHER_PROCESSES, waiting_for
 from .._base._torch_private import is_flat_fsdp
 from .._island import Island
+from .._layouts._ownership import of_all, ownership_of, wrappers_in
 from .._masters import all_objects
-from .._state._state_bytes import group_on_hosts
 
 
 def processes() -> int:
@@ -39,14 +38,7 @@ def way_in(model: Any, master: str | None, communicator: Communicator | None, is
 
 
 def _uses_groups(arguments: dict[str, Any]) -> bool:
-    return len(set(_of_all(arguments.get("peer_group", 0)))) > 1
-
-
-@waiting_for(OTHER_PROCESSES)
-def _of_all(own: Any) -> list[Any]:
-    things: list[Any] = [None] * processes()
-    dist.all_gather_object(things, own, group=group_on_hosts(dist.group.WORLD))
-    return things
+    return len(set(of_all(arguments.get("peer_group", 0)))) > 1
 
 
 def _stages_of(model: torch.nn.Module) -> tuple[int, ...]:
@@ -66,14 +58,15 @@ def _island_of(model: torch.nn.Module, arguments: dict[str, Any]) -> Island:
 
     Processes with unsharded tensors count as replicas only if nothing tells them apart. Without DDP, they must then prove it by
     making equal steps."""
-    mesh = _mesh_of(model)
+    # Each process with tensors of its own is a shard, whatever else it shares.
+    mesh: Any = None if ownership_of(model).own else _mesh_of(model)
     stages = _stages_of(model)
     doubts = False
     if isinstance(mesh, SimpleNamespace):
-        wrappers = [one for one in model.modules() if isinstance(one, torch.nn.parallel.DistributedDataParallel)]
+        wrappers = wrappers_in(model)
         group = tuple(dist.get_process_group_ranks(wrappers[0].process_group)) if wrappers else ()
         known = {name: one for name, one in model.named_parameters() if not torch.nn.parameter.is_lazy(one) and not one.is_meta}
-        forms = _of_all((stages, group, [(name, one.shape) for name, one in known.items()]))
+        forms = of_all((stages, group, [(name, one.shape) for name, one in known.items()]))
         columns = sorted({tuple(rank for rank, other in enumerate(forms) if other == form) for form in forms})
         is_grid = len({len(column) for column in columns}) == 1
         mesh = SimpleNamespace(ndim=2, mesh=torch.tensor(columns, device="cpu").T) if is_grid else None

@@ -10,6 +10,7 @@ import torch.distributed as dist
 from .._base._groups import OTHER_PROCESSES, waiting_for
 from .._base._torch_private import is_flat_fsdp, is_fsdp, ranks_of_fsdp
 from .._island import Island
+from .._layouts._ownership import wrappers_in
 
 _Value = TypeVar("_Value")
 
@@ -29,28 +30,30 @@ class Readers:
 
 
 class IslandReaders(Readers):
-    """The processes of an island that read different batches: its replicas and the shards of FSDP.
+    """The processes of an island that read different batches: those among which FSDP or DDP averages, in each replica.
 
-    Other parts of a model, such as the stages of a pipeline, share a batch."""
+    Other parts of a model, such as the stages of a pipeline and the shards of a tensor-parallel layer, share a batch."""
 
     def __init__(self, island: Island, model: torch.nn.Module | None) -> None:
         self._island = island
-        self._is_fsdp = model is not None and any(is_fsdp(one) or is_flat_fsdp(one) for one in model.modules())
-        self._ranks = ranks_of_fsdp(model) if self._is_fsdp and island.replicas == 1 else []
+        grid = island._grid
+        wrappers = wrappers_in(model)
+        if model is not None and any(map(is_flat_fsdp, model.modules())):
+            ranks = grid[island.replica]
+        elif model is not None and any(map(is_fsdp, model.modules())):
+            ranks = ranks_of_fsdp(model)
+        else:
+            ranks = dist.get_process_group_ranks(wrappers[0].process_group) if wrappers else []
+        ranks = ranks or [dist.get_rank()]
+        if set(ranks) <= set(grid[island.replica]):
+            ranks = [row[grid[island.replica].index(rank)] for row in grid for rank in ranks]
+        self._ranks = ranks
 
     def place(self) -> tuple[int, int]:
-        island = self._island
-        if self._ranks:
-            return self._ranks.index(dist.get_rank()), len(self._ranks)
-        if self._is_fsdp:
-            return island.replica * island.parts + island.part, island.replicas * island.parts
-        return island.replica, island.replicas
+        return self._ranks.index(dist.get_rank()), len(self._ranks)
 
     def gather(self, own: _Value) -> list[_Value]:
-        island = self._island
-        gathered = [(0, 0, own)] * dist.get_world_size()
+        gathered = [own] * dist.get_world_size()
         with waiting_for(OTHER_PROCESSES):
-            dist.all_gather_object(gathered, (island.replica, island.part, own), group=island._all)
-        if self._ranks:
-            return [gathered[rank][2] for rank in self._ranks]
-        return [value for _, part, value in sorted(gathered, key=lambda one: one[:2]) if self._is_fsdp or part == island.part]
+            dist.all_gather_object(gathered, own, group=self._island._all)
+        return [gathered[rank] for rank in self._ranks]

@@ -22,9 +22,12 @@ from ..._pccl import Setup, StepReport
 from .._base._boxes import boxes_of_range
 from .._base._launcher import refusal
 from .._island import Island, IslandError
-from .._model import Model, _overlaps
+from .._layouts._ownership import ownership_of
+from .._layouts._twins import Twins
+from .._model import Model, _overlaps, local_part
 from .._state._copies import open_library
-from .._state._program_state import Record
+from .._state._differences import digest
+from .._state._program_state import Record, Scope
 from ._context import Context
 from ._readers import IslandReaders
 from ._record import Phase, RunFacts
@@ -53,8 +56,30 @@ class _Replica(Role):
         super().__init__(model, context)
         self.readers = IslandReaders(self._island, model.root)
         self._sample = torch.zeros(0, device="cpu")
+        self._own: frozenset[str] = frozenset()
+        self._steps_made = 0
+
+    def _refuse(self, words: str) -> IslandError:
+        self.close()
+        self._island.close()
+        return refusal(IslandError(words))
+
+    def _check_own_tensors(self) -> None:
+        """Raises if the replicas differ in a tensor of a process's own, because the first replica would overwrite it."""
+        if self._island.replicas == 1 or not self._own:
+            return
+        mirrors = [one for one in self.model._all.values() if one.name in self._own and one.kind != "buffer"]
+        own = torch.tensor([digest(local_part(one.tensor)) for one in mirrors], dtype=torch.int64, device="cpu")
+        bounds = self._island._least_of_replicas(torch.stack([own, ~own]))
+        if names := [one.name for one, differs in zip(mirrors, bounds[0] != ~bounds[1], strict=True) if differs]:
+            raise self._refuse(
+                f"the replicas of this island have different values of '{names[0]}', and only those of the first would count. "
+                "Pass island=pccl.torch.Island() without a mesh, which keeps them apart"
+            )
 
     def join(self, limit: float | None, own_communicator: Communicator | None = None) -> None:
+        self._own = ownership_of(self.model).own
+        self._check_own_tensors()
         super().join(limit, own_communicator)
         self._sample = self.context.masters.watch.sample()
 
@@ -63,6 +88,9 @@ class _Replica(Role):
 
         Equal parameter names do not prove it, because the stages of a pipeline can have them too."""
         island = self._island
+        self._steps_made += 1
+        if self._steps_made.bit_count() == 1 and self.phase is Phase.TRAINING:
+            self._check_own_tensors()
         if not island._doubts_replicas or self.phase is not Phase.TRAINING:
             return
         own = (self.context.masters.watch.sample() - self._sample).nan_to_num(0.0, 0.0, 0.0)
@@ -78,9 +106,7 @@ class _Replica(Role):
                 "the first would count. Wrap the model in DistributedDataParallel. If each process has another part of the "
                 "model, as in a pipeline, pass island=pccl.torch.Island()"
             )
-            self.close()
-            island.close()
-            raise refusal(IslandError(words))
+            raise self._refuse(words)
 
     def _share_outcome(self, outcome: _Outcome, reason: int = Reason.NONE) -> tuple[_Outcome, int]:
         """Broadcasts the outcome of a call and the reason of a failure from the first replica, and returns that replica's
@@ -133,6 +159,56 @@ class _Replica(Role):
 class FirstReplica(_Replica):
     """The role of a process in an island's first replica. It is a member of the run, and passes each result to the others."""
 
+    _twins: Twins | None = None
+
+    def join(self, limit: float | None, own_communicator: Communicator | None = None) -> None:
+        # The other replicas take part in the first call.
+        ownership_of(self.model)
+        if self._island.parts > 1 and self.phase is Phase.MADE:
+            self._find_twins()
+        super().join(limit, own_communicator)
+
+    def _find_twins(self) -> None:
+        twins = Twins(self.model, self._island)
+        # With a quorum, the shards write at different steps, so they cannot make their copies equal again.
+        if not self.context.settings.get("quorum"):
+            self._twins = twins
+            if ownership_of(self.model).own or self.model.outside:
+                self.program.add("twins", Scope.RUN, twins.proven)
+        elif self.context.is_auto and not self.context.takes_any_cut and (name := twins.first_trained()):
+            raise ValueError(
+                f"invalid argument: several shards of the island hold parameter '{name}', which the outer optimizer \"auto\" "
+                'would move apart with a quorum. Shard or freeze that parameter, or set outer_optimizer="nesterov"'
+            )
+
+    def _is_step_due(self, limit: float | None) -> bool:
+        """Returns whether the next step can use the parameters. Shards with twins must all get the same answer."""
+        is_due = super()._is_step_due(limit)
+        return self._twins.any(is_due) if self._twins and self._twins.are_present else is_due
+
+    def _call_with_twins(self, call: Call, access: Access) -> TrainerStatus:
+        """Makes a call of the C++ trainer, and then makes the copies of a tensor in several shards equal again."""
+        twins = self._twins
+        if access is Access.NONE or twins is None or not twins.are_present:
+            return super()._call(call, access)
+        is_join = self.phase is Phase.MADE
+        if not is_join and (name := twins.first_false_copy()):
+            error = IslandError(
+                f"the processes of this island have begun with equal values of '{name}', and now train it apart, so only the "
+                "first one's would count. If each has its own, as an expert, give them different initial values"
+            )
+            self._give_up(error)
+            raise refusal(error)
+        before = twins.look()
+        status = super()._call(call, access)
+        # One process writes all copies of a machine whose shards are not the run's.
+        if not self._recut:
+            received = Record(self._library.introduction()[0]).parts.get("twins") if is_join else None
+            if twins.mend(before, is_join, received):
+                self._tensors.written = None
+        twins.note_copies()
+        return status
+
     def _arguments(self) -> tuple[Method, dict[str, Any]]:
         """Returns the method and the settings for the C++ trainer.
 
@@ -159,7 +235,7 @@ class FirstReplica(_Replica):
             raise
 
     def _call(self, call: Call, access: Access) -> TrainerStatus:
-        status = super()._call(call, access)
+        status = self._call_with_twins(call, access)
         rests = access is Access.NONE
         # The island has left the run on purpose, so its later waits must not take that for a removal by the master.
         if status.left or (status.run_finished and not status.world_size):

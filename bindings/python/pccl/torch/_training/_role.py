@@ -21,6 +21,7 @@ from ..._errors import PCCLError, Reason
 from ..._pccl import Setup, StepReport
 from ..._serving import _tell
 from ..._tensors import view
+from .._base._launcher import refusal
 from .._base._unfinished import end_without_export
 from .._island import Island, IslandError
 from .._layouts._choice import choose_cut
@@ -125,7 +126,6 @@ class Role:
         return self.context.method, self.context.settings
 
     def _open(self) -> Any:
-        self._tensors.check(self.model.trained)
         library = open_library(self.model, self.context.communicator, *self._arguments())
         library.set_up(self._lasting)
         return library
@@ -207,19 +207,20 @@ class Role:
         shard."""
         arguments = self._own_communicator._arguments if self._own_communicator else None
         if arguments is not None and (self.context.island or not (arguments.get("peer_group") or arguments.get("island"))):
-            cut, is_own = choose_cut(self.model, holders, self.context.is_auto)
+            cut, is_own = choose_cut(self.model, holders, self.context.is_auto, bool(holders.own))
             if cut and not is_own:
                 return self._adopt_cut(cut, holders)
             island, parts = arguments.get("island") or (0, 0)
             self._library.set_up(Setup(island=_pccl.IslandPlace(island=island, parts=parts, cut=cut.text if cut else "")))
-        self._tensors.parts_of_tensor = holders.in_stage
-        self._tensors.check(self.model.trained)
 
     def _adopt_cut(self, cut: Cut, holders: Holders) -> None:
         """Replaces the C++ trainer by a `Recut`, which converts between this machine's shards and those of the plan `cut`.
 
         A loaded state moves to the new shards, because it can be more advanced than the run's."""
         assert self._own_communicator is not None
+        if holders.own and holders.count > 1:
+            words = f"each of its processes has its own '{min(holders.own)}', and the run has one. Give all machines one layout"
+            raise refusal(IslandError(f"this island cannot join: {words}"))
         record = self.run.record
         steps = self.status.inner_steps
         state = State()
@@ -300,12 +301,15 @@ class Role:
             library.report(StepReport(weight=weight * self.readers.place()[1], weight_unit=unit))
         if self.context.is_auto and (news := self.caution.news(self.context.masters.optimizers)):
             library.report(news)
-        due = ends_round or library.is_due(limit)
+        due = ends_round or self._is_step_due(limit)
         try:
             status = self._steps.make(lambda: library.step(limit, ends_round), due)
         except PCCLError as error:
             return self._return_from_directory(error)
         return self._with_buffers(status)
+
+    def _is_step_due(self, limit: float | None) -> bool:
+        return self._library.is_due(limit)
 
     def is_due(self) -> bool:
         return self._library.is_due()

@@ -12,8 +12,7 @@ import torch
 
 from ..._pccl import StepReport
 from ..._tensors import view
-from .._layouts._choice import check_parts_are_disjoint
-from .._model import Mirror, Model, local_part
+from .._model import Model, local_part
 from .._state._copies import Copies
 from .._state._places import Places
 from .._state._program_state import Hooks
@@ -57,17 +56,11 @@ class Tensors:
         self.places = Places(model)
         self._asked: set[str] = set()
         """The names of the unfrozen parameters that the C++ trainer has already been asked to add to the averages."""
-        self.parts_of_tensor = context.island.parts if context.island and not context.takes_any_cut else 1
-        """The number of processes that average regions of one tensor. It is 1 until the division into shards is chosen."""
         self.written: list[tuple[str, int, int]] | None = None
         """The ranges (tensor name, first element, count) that the last call has changed, or None if it can have changed any."""
         self.is_in_call = False
         """Whether a call of the C++ trainer that uses the tensors is in progress. A signal handler can save during such a
         call."""
-
-    def check(self, trained: list[Mirror]) -> None:
-        if self._context.is_auto:
-            check_parts_are_disjoint(trained, self.parts_of_tensor)
 
     def forget_requests(self) -> None:
         """Forgets which unfrozen parameters were announced, because a new C++ trainer knows of none of them."""
@@ -77,7 +70,6 @@ class Tensors:
         """Stops copying whole tensors, because a `Recut` has replaced the C++ trainer, and its shards copy the regions they
         need."""
         self._model.by_ranges = True
-        self.parts_of_tensor = 1
         self._copies = Copies(self._model, self._hooks)
         self.fetch_without_copies()
 
@@ -99,7 +91,6 @@ class Tensors:
             model.refresh()
         self.fetch_without_copies() if self._model.is_recut else self._copies.fetch(library)
         if (new := model.thawing.keys() - self._asked) and library.phase() == Phase.TRAINING:
-            self.check([*model.trained, *model.thawing.values()])
             with self._hooks:
                 library.thaw([place for place, mirror in enumerate(model.catalogue) if mirror.name in new])
             self._asked |= new
