@@ -124,14 +124,18 @@ TEST_F(Aborts, BatchWithOtherContentMeetsNoWaitingMember) {
     });
 }
 
-TEST_F(Aborts, BatchThatBeginsAgainWarnsOfItsResults) {
+TEST_F(Aborts, BatchWithResultsDoesNotBeginAgain) {
     join(2);
     std::array<std::array<int, 2>, 2> values{{{1, 2}, {10, 20}}};
     abort_half_a_batch(values[0]);
     each([&](std::size_t i) { EXPECT_EQ(pcclUpdateTopology(comms[i].get()), pcclSuccess); });
-    testing::internal::CaptureStderr();
-    each([&](std::size_t i) { EXPECT_EQ(sum_all(i, values.at(i), 1), pcclSuccess); });
-    EXPECT_THAT(testing::internal::GetCapturedStderr(), testing::HasSubstr("1 of its buffers have their results already"));
+    EXPECT_EQ(sum_all(0, values[0], 1), pcclInvalidUsage);
+    EXPECT_THAT(pcclGetLastError(), testing::HasSubstr("1 of its buffers have their results already"));
+    values[0] = {1, 2};
+    each([&](std::size_t i) {
+        EXPECT_EQ(sum_all(i, values.at(i), 1), pcclSuccess);
+        EXPECT_THAT(values.at(i), testing::ElementsAre(11, 22));
+    });
 }
 
 TEST_F(Aborts, AllMembersCanGiveABatchUp) {

@@ -160,7 +160,9 @@ def train(kind, *, stored=None, store=None):
     has_fixed_rounds = model.method is pccl.torch.DiLoCo
     with scratch() as work, pccl.MasterNode("127.0.0.1:0") as master:
         master.run()
-        settings = {"master": f"127.0.0.1:{master.port}", "min_peers": 1} | ({"sync_every": 4} if has_fixed_rounds else {})
+        settings = {"master": f"127.0.0.1:{master.port}", "min_peers": 1}
+        # The releases have continued these runs with the outer optimizer that was their default.
+        settings |= {"sync_every": 4, "outer_optimizer": "nesterov"} if has_fixed_rounds else {}
         settings |= {"auto": {"outer_optimizer": "auto"}, "own_data": {"vary_data": False}}.get(variant, {})
         peer, files = PROGRAMS[program](model, settings, work, stored)
         if store:
