@@ -57,7 +57,7 @@ def trains_as_a_new_one(callback):
     """Runs Lightning's program of participant_states.py with its own callback, and with this one in its place."""
 
     def stored_callback(_, master, **settings):
-        callback.settings["master"] = master
+        callback.settings |= {"master": master, "outer_optimizer": settings["outer_optimizer"]}
         return callback
 
     expected = participant_states.train("lightning")
