@@ -46,6 +46,7 @@ RUNS = {method: (method, plain, {}) for method in METHODS} | {
 }
 # The releases have stored these runs with the outer optimizers of the papers, which were their defaults.
 PAPERS = {"DiLoCo": "nesterov", "StreamingDiLoCo": "nesterov", "CO2": "heavy_ball"}
+UNCHANGED = {f"unchanged_{run}": (method, model, dict(settings)) for run, (method, model, settings) in RUNS.items()}
 for method, _, settings in RUNS.values():
     if method not in ("Local", "PushSum"):
         settings["outer_optimizer"] = PAPERS.get(method, "sgd")
@@ -54,7 +55,7 @@ RUNS |= {f"auto_{method}": (method, plain, {"outer_optimizer": "auto"}) for meth
 
 class Peer:
     def __init__(self, run, communicator, rank, peers):
-        method, make_model, settings = RUNS[run]
+        method, make_model, settings = (RUNS | UNCHANGED)[run]
         if method != "Local":
             settings = settings | {"sync_every": SYNC_EVERY, "min_peers": peers}
         torch.manual_seed(0)
@@ -117,5 +118,7 @@ def breaks(build, release):
             try:
                 if resume(run, stored) != {"lineage": 0} | then:
                     yield f"{name} gives other counters or parameters than it gave the release"
+                elif f"unchanged_{run}" in UNCHANGED and resume(f"unchanged_{run}", stored)["loaded"] != then["loaded"]:
+                    yield f"{name} gives other counters or parameters to a program that names no outer optimizer"
             except (pccl.PCCLError, ValueError) as error:
                 yield f"{name} does not load: {error}"

@@ -8,12 +8,14 @@ import concurrent.futures
 import json
 
 import torch
-from checkpoints import RUNS, SYNC_EVERY, peers_of
+from checkpoints import RUNS, SYNC_EVERY, UNCHANGED, peers_of
 
 import pccl
 
 EXPECTED = "exact.json"
 STEPS_INTO_THE_ROUND = 2
+# The samples of these runs have an average in flight, or a shard of the momentum.
+HAVE_MORE_STATE = ("AsyncDiLoCo", "EagerDiLoCo", "StreamingDiLoCo", "CO2", "sharded")
 
 
 def both_states(peer):
@@ -28,6 +30,15 @@ def resume(run, stored):
         joined = both_states(peer)
         peer.step(3 * SYNC_EVERY)
         return {"joined": joined, "continued": both_states(peer)}
+
+
+def opens_without_the_optimizer(run, stored, then):
+    """A program that names no outer optimizer gets the stored state, or is told to name it if something would be lost."""
+    try:
+        has_state = resume(f"unchanged_{run}", stored)["joined"] == then["joined"]
+    except pccl.PCCLError as error:
+        return run in HAVE_MORE_STATE and "`outer_optimizer`" in str(error)
+    return has_state and run not in HAVE_MORE_STATE
 
 
 def train_and_save(peer, file):
@@ -59,5 +70,7 @@ def breaks(build, release):
             try:
                 if resume(run, stored) != then:
                     yield f"{name} gives other counters or parameters than it gave the release"
+                elif f"unchanged_{run}" in UNCHANGED and not opens_without_the_optimizer(run, stored, then):
+                    yield f"{name} does not open whole in a program that names no outer optimizer"
             except (pccl.PCCLError, ValueError) as error:
                 yield f"{name} does not load: {error}"

@@ -54,18 +54,25 @@ std::string Checkpoints::signature() const {
            std::to_string(XXH3_64bits(places.data(), places.size()));
 }
 
-void Checkpoints::drop_parts_of_other_settings(OwnState &own) const {
+Status Checkpoints::drop_parts_of_other_settings(OwnState &own) const {
     const std::string settings = signature();
-    std::string saved(settings.size(), '\0');
-    if (own.has_size("settings", saved.size())) own.get("settings", saved.data());
-    if (saved != settings) {
-        std::erase_if(own.parts, [](const auto &part) { return part.first != "samples"; });
-        if (!traits_of(config_).is_local()) {
-            pcclLogWarning("the exact checkpoint was written with another method, `outer_optimizer`, `sync_every` or order of "
-                           "tensors. Its outer state "
-                           "and parameters are loaded, and its averages in flight are not");
-        }
+    std::string saved(own.has("settings") ? own.parts.at("settings").bytes : 0, '\0');
+    own.get("settings", saved.data());
+    if (saved == settings) return {};
+    // A program that names no outer optimizer has changed nothing, so it must lose nothing.
+    const bool has_become_automatic = settings.find(", auto") != std::string::npos && saved.find(", auto") == std::string::npos &&
+                                      saved.starts_with(std::string(traits_of(config_).name) + " every ");
+    if (has_become_automatic && (own.has("average") || own.has("shard momentum"))) {
+        return invalid("the exact checkpoint has state that the outer optimizer \"auto\" cannot continue. Pass the outer "
+                       "optimizer that has written it: `outer_optimizer` is \"nesterov\" for DiLoCo and streaming DiLoCo, "
+                       "\"heavy_ball\" for CO2, and \"sgd\" for async and eager DiLoCo");
     }
+    std::erase_if(own.parts, [](const auto &part) { return part.first != "samples"; });
+    if (!traits_of(config_).is_local()) {
+        pcclLogWarning("the exact checkpoint was written with another method, `outer_optimizer`, `sync_every` or order of "
+                       "tensors. Its outer state and parameters are loaded, and its averages in flight are not");
+    }
+    return {};
 }
 
 /// `into` fills a state in host memory, which then becomes the outer state.
@@ -120,11 +127,15 @@ Result<Checkpoints::Origin> Checkpoints::load(const std::string &path, const std
     std::uint64_t revision = 0;
     OwnState own;
     LoadedFile file;
+    Status settings;
     const auto accept = [&](OwnState &parts) {
-        if (parts.parameters) drop_parts_of_other_settings(parts);
-        return fits(parts);
+        if (parts.parameters) settings = drop_parts_of_other_settings(parts);
+        return settings && fits(parts);
     };
-    PCCL_TRY(read([&](OuterState &to) { return load_state(path, to, layout_, parameters_, revision, &own, accept, &file); }));
+    const Status loaded =
+        read([&](OuterState &to) { return load_state(path, to, layout_, parameters_, revision, &own, accept, &file); });
+    PCCL_TRY(settings);
+    PCCL_TRY(loaded);
     const auto rollbacks = static_cast<std::uint32_t>(revision >> kRevisionBits);
     const Origin origin{revision % (std::uint64_t{1} << kRevisionBits),
                         {file.lineage, 0, file.run_length, {}, file.run_state, rollbacks},

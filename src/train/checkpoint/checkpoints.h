@@ -65,7 +65,7 @@ private:
     Status open_on_host(OuterState &host) const;
     Status read(const std::function<Status(OuterState &)> &into);
     std::string signature() const;
-    void drop_parts_of_other_settings(OwnState &own) const;
+    Status drop_parts_of_other_settings(OwnState &own) const;
 
     const pcclTrainerConfig_t &config_;
     const std::vector<Parameter> &parameters_;

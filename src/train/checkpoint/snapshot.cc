@@ -187,7 +187,7 @@ Result<Checkpoints::Origin> Checkpoints::load(const Snapshot &from, const std::f
     std::memcpy(static_cast<void *>(&head), from.opaque.at("counters").data(), sizeof head);
     OwnState own = own_state_of(from, order, layout_.size);
     if (from.is_resharded) adapt_to_shards(own, signature());
-    if (own.parameters) drop_parts_of_other_settings(own);
+    if (own.parameters) PCCL_TRY(drop_parts_of_other_settings(own));
     if (!fits(own) || head.lineage >> Lineage::kBits != 0) return damaged();
     LoadedFile file;
     file.is_unchanged = [] { return true; };
