@@ -10,7 +10,7 @@ import torch
 
 from .._base._launcher import refusal
 from .._base._torch_private import hooks_of_ddp, hooks_of_fsdp, is_fsdp
-from .._layouts._ownership import ignored_by, wrappers_in
+from .._layouts._ownership import kept_equal_by, wrappers_in
 from .._model import _tensors_of
 
 hooks: weakref.WeakSet[Any] = weakref.WeakSet()
@@ -21,13 +21,13 @@ _checked: weakref.WeakSet[torch.nn.Module] = weakref.WeakSet()
 def check_reach(model: torch.nn.Module) -> None:
     """Raises if a hook of PCCL averages some trained parameters of the model, and not all. A model that passes is not checked
     again."""
-    if model in _checked:
+    if not hooks or model in _checked:
         return
     groups = [group for module in model.modules() if is_fsdp(module) for group in hooks_of_fsdp(module)]
     reached = {id(one) for hook, parameters in groups if hook in hooks for one in parameters}
     for wrapper in wrappers_in(model):
         if any(hook in hooks for hook in hooks_of_ddp(wrapper)):
-            reached |= set(map(id, wrapper.parameters())) - ignored_by(wrapper)
+            reached |= kept_equal_by(wrapper)
     if not reached:
         return
     for one in _tensors_of(model):

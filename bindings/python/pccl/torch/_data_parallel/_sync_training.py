@@ -186,7 +186,7 @@ class _Training:
         """Reads the description of the run's optimizer and scheduler, and allocates the tensors for the optimizer's state."""
         self.is_refused = True
         record = Record(packed)
-        parameters = parameters_in(holder_of(self._optimizer))
+        parameters = parameters_in([holder_of(self._optimizer)])
         missing = [f"{name} ({why})" for name, why in record.failures.items()]
         missing += [one for name, tree in record.parts.items() for one in unsent(tree, name)]
         if missing or not packed:
@@ -272,4 +272,5 @@ def _load(optimizer: Any, state: dict[int, Any], groups: list[dict[str, Any]]) -
     for group, own, outer in zip(holder.param_groups, before, optimizer.param_groups, strict=True):
         for key in group.keys() - {"params"}:
             set_entry(own, key, group[key])
-            group[key] = outer[key] = own[key]
+            group[key] = own[key]
+            outer[key] = own[key]

@@ -205,7 +205,7 @@ class Checkpoint(Saved):
         return {name: entry for part in reversed(range(self.parts)) for name, entry in self.manifest(part)["tensors"].items()}
 
     def holders(self) -> dict[str, list[int]]:
-        """Returns the shards that have different values of each tensor of a process's own, by its key in the `state_dict`.
+        """Returns the shards that have different values of an own tensor, by its key in the `state_dict`, if there are several.
 
         The tensors of one layer count together, because one of them can be equal in all experts."""
         layers: dict[str, dict[int, dict[str, int]]] = {}
@@ -219,7 +219,7 @@ class Checkpoint(Saved):
             for part in sorted(firsts.values()):
                 for name in by_part[part]:
                     found.setdefault(name, []).append(part)
-        return found
+        return {name: parts for name, parts in found.items() if len(parts) > 1}
 
     def fill(self, name: str, wanted: Shard, rank: int = 0) -> bool:
         """Copies the stored elements of the tensor `name` into `wanted`. Returns whether the checkpoint had all its elements."""

@@ -65,7 +65,7 @@ def model_file(checkpoint: Checkpoint) -> TensorFile:
     saved = checkpoint.tensors()
     entries = {name: saved[f"model.{name}"] for name in outer_names}
     # If the shards' own values of a tensor differ, the export has them one after another along the first dimension.
-    holders = {name: parts for name, parts in checkpoint.holders().items() if len(parts) > 1}
+    holders = checkpoint.holders()
 
     def shape_in(name: str, part: int) -> list[int]:
         return list(manifests[part]["tensors"][f"model.{name}"]["whole"])

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from ._moved_state import with_states
 from ._snapshot import Snapshot
 
 _OUTER = "outer.parameters."
@@ -14,7 +15,7 @@ _OUTER = "outer.parameters."
 def _without_state(tree: Any) -> Any:
     """Returns an optimizer's encoded `state_dict` with an empty `state`, so only its changed settings remain. Returns None if the
     optimizer has no `state` entry, or has tensors outside it."""
-    rest = tree | {"items": tree["items"] | {'"state"': {"kind": "dict", "items": {}}}}
+    rest = with_states(tree, {})
     return rest if '"state"' in tree["items"] and "'path'" not in repr(rest) else None
 
 

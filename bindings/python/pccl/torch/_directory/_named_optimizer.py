@@ -35,7 +35,9 @@ class NamedOptimizer:
         self._optimizer = optimizer
         self._scheduled = _SCHEDULED if is_scheduled else ()
         self._first = dict(enumerate(map(_settings_of, optimizer.param_groups)))
-        self.kind = type(list(layers_of(holder_of(optimizer)))[-1]).__name__
+        self._holder = holder_of(optimizer)
+        """The optimizer that has this process's state."""
+        self.kind = type(list(layers_of(self._holder))[-1]).__name__
         self.names: dict[int, str] = {}
         self._waiting: dict[str, Any] = {}
         self.keeps_types = True
@@ -43,16 +45,16 @@ class NamedOptimizer:
 
     def _numbers(self, state: dict[str, Any]) -> dict[str, Any]:
         numbers = [number for group in state["param_groups"] for number in group["params"]]
-        held = [self.names[id(one)] for one in parameters_in(holder_of(self._optimizer))]
+        held = [self.names[id(one)] for one in parameters_in([self._holder])]
         return dict(zip(held, numbers, strict=True))
 
     def state_dict(self) -> dict[str, Any]:
-        state: dict[str, Any] = holder_of(self._optimizer).state_dict()
+        state: dict[str, Any] = self._holder.state_dict()
         if not {"state", "param_groups"} <= state.keys():
             return state
         names = {number: name for name, number in self._numbers(state).items()}
         groups = []
-        is_divided = holder_of(self._optimizer) is not self._optimizer
+        is_divided = self._holder is not self._optimizer
         for number, group in enumerate(self._optimizer.param_groups if is_divided else state["param_groups"]):
             changed = [key for key, one in _settings_of(group).items() if one != self._first.get(number, {}).get(key)]
             groups.append({key: group[key] for key in changed if key not in self._scheduled})
@@ -73,8 +75,8 @@ class NamedOptimizer:
             list(layers_of(self._optimizer))[-1].register_step_pre_hook(self._load_waiting)
 
     def _load_waiting(self, *_: Any) -> None:
-        holder = holder_of(self._optimizer)
-        if self._waiting and not self._waiting.keys().isdisjoint(self.names.get(id(one), "") for one in parameters_in(holder)):
+        holder = self._holder
+        if self._waiting and not self._waiting.keys().isdisjoint(self.names.get(id(one), "") for one in parameters_in([holder])):
             own = holder.state_dict()
             for name, number in self._numbers(own).items():
                 if name in self._waiting:
@@ -82,16 +84,19 @@ class NamedOptimizer:
             load_state(holder, own, self.keeps_types)
 
     def load_state_dict(self, saved: dict[str, Any]) -> None:
-        holder = holder_of(self._optimizer)
+        holder = self._holder
         if not {"state", "param_groups"} <= (own := holder.state_dict()).keys():
             holder.load_state_dict(saved)
             return
         numbers = self._numbers(own)
         unheld = (saved["state"].keys() - numbers.keys()) & set(self.names.values())
         # Another process of a ZeroRedundancyOptimizer holds some of them.
-        elsewhere = {self.names[id(one)] for one in parameters_in(self._optimizer)}
+        elsewhere = {self.names[id(one)] for one in parameters_in([self._optimizer])}
         self._keep_for_later({name: saved["state"][name] for name in unheld - elsewhere})
-        for groups in [own["param_groups"]] + [self._optimizer.param_groups] * (holder is not self._optimizer):
+        copies = [own["param_groups"]]
+        if holder is not self._optimizer:
+            copies.append(self._optimizer.param_groups)
+        for groups in copies:
             for group, changes in zip(groups, saved["param_groups"], strict=False):
                 for key, value in changes.items():
                     set_entry(group, key, value)

@@ -12,8 +12,7 @@ from typing import Any
 
 import torch
 
-from .._base import _launcher
-from .._base._launcher import refusal
+from .._base._launcher import old_run, refusal
 from .._layouts._ownership import Ownership
 from .._model import ModelParts, _tensors_of, _unwrapped, local_part
 from .._state._encoding import Aside, _type_of, decode, drop_unsaved, encode, refuse_unsent
@@ -181,12 +180,11 @@ class Loading:
         `has_stages` that other processes of this machine hold other parameters."""
         manifest = checkpoint.manifest(rank % checkpoint.parts)
         entries = manifest["tensors"] if has_same_shard else checkpoint.tensors()
-        for name, parts in [] if has_same_shard else checkpoint.holders().items():
-            if len(parts) > 1:
-                raise ValueError(
-                    f"checkpoint {checkpoint.folder} cannot be resumed: each of its {checkpoint.parts} shards has its own "
-                    f"'{name}'. Start as many processes as before"
-                )
+        if not has_same_shard and (names := list(checkpoint.holders())):
+            raise ValueError(
+                f"checkpoint {checkpoint.folder} cannot be resumed: each of its {checkpoint.parts} shards has its own "
+                f"'{names[0]}'. Start as many processes as before"
+            )
         if differences := list(self._differences(entries, manifest["optimizers"], has_stages)):
             raise ValueError(
                 f"checkpoint {checkpoint.folder} is of another model: {'; '.join(differences[:3])}. "
@@ -199,8 +197,9 @@ class Loading:
         if not has_own_state:
             self._move_optimizers(checkpoint)
         self._objects.replicas_differ |= bool(checkpoint.head.get("replicas_differ"))
+        has_same_types = all(entries[key]["dtype"] == TYPE_NAMES.get(one.dtype) for key, one in self._model.items())
         for name, optimizer in self._objects._optimizers.items():
-            optimizer.keeps_types = all(entries[key]["dtype"] == TYPE_NAMES.get(one.dtype) for key, one in self._model.items())
+            optimizer.keeps_types = has_same_types
             self._note_patterns(checkpoint, self._trees.get(name), rank)
         forms = {one["path"]: (one["shape"], _type_of(one["type"])) for tree in self._trees.values() for one in stored_in(tree)}
         for name, own in self._model.items():
@@ -301,7 +300,7 @@ class Loading:
         for name, load in ({name: one.load_state_dict for name, one in self._objects._optimizers.items()} | loads).items():
             if name in self._trees:
                 load(self.decoded(name, self._others.get(name)))
-            elif name.startswith("registered.") and not _launcher.old_run():
+            elif name.startswith("registered.") and not old_run():
                 raise refusal(
                     ValueError(
                         f"the checkpoint cannot be resumed: it has no state of {name}. Set PCCL_OLD_RUN=load to resume with "

@@ -78,8 +78,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
     """Makes a `lightning.Trainer` a peer of a run. docs/training/frameworks.md describes what it does.
 
     Args:
-        method: The class of a training method. The default is `AutoDiLoCo`, or DiLoCo if you pass
-            a setting of DiLoCo, such as `sync_every`.
+        method: The class of a training method. The default is `AutoDiLoCo`, or DiLoCo if you pass a setting of DiLoCo, such as
+            `sync_every`.
         share_epochs: The peers divide the samples of `max_epochs`. With AutoDiLoCo, they do so by default where they can.
         scale_lr: With `share_epochs`, the run divides `accumulate_grad_batches`, and raises the learning rate for the rest.
         divide_accumulation: False keeps the Trainer's accumulation, so that `scale_lr` only raises the learning rate.

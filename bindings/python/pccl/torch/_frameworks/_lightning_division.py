@@ -13,7 +13,8 @@ import torch
 
 from .._base._torch_private import version_of
 from .._loop._accumulation import DEEPSPEED, Accumulation
-from .._loop._whole_step import multiply_gradients, parameters_in
+from .._loop._whole_step import multiply_gradients
+from .._state._optimizer_state import parameters_in
 from . import _lightning_private as private
 from ._lightning_patches import PATCHES
 

@@ -51,8 +51,8 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
     """Makes a `transformers.Trainer` a peer of a run. docs/training/frameworks.md describes what it does.
 
     Args:
-        method: The class of a training method. The default is `AutoDiLoCo`, or DiLoCo if you pass
-            a setting of DiLoCo, such as `sync_every`.
+        method: The class of a training method. The default is `AutoDiLoCo`, or DiLoCo if you pass a setting of DiLoCo, such as
+            `sync_every`.
         settings: The arguments of `Participant` and of the method, such as `master` and `min_peers`. With AutoDiLoCo, the peers
             divide the samples of `num_train_epochs` unless you pass `share_epochs=False`. The callback also saves by the clock in
             `output_dir`, and `train` resumes, unless you pass `autosave=False`.

@@ -20,7 +20,8 @@ from .._loop._life import Event
 from .._loop._loop_state import Loop
 from .._loop._participant import Participant
 from .._loop._parts import Best, Parts, Stepping
-from .._loop._whole_step import multiply_gradients, parameters_in
+from .._loop._whole_step import multiply_gradients
+from .._state._optimizer_state import parameters_in
 from .._state._schedule import hooked_layer
 from . import _transformers_private as private
 from ._patches import Applied, replaced

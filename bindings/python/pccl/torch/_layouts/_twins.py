@@ -18,7 +18,7 @@ from .._island import Island
 from .._model import Mirror, Model, local_part
 from .._state._differences import digest
 from ._holders import _losses, box_of
-from ._ownership import ignored_by, ownership_of, wrappers_in
+from ._ownership import kept_equal_by, ownership_of, wrappers_in
 
 Digests = dict[str, int]
 _SAMPLES = 64
@@ -62,11 +62,9 @@ class Twins:
         ownership = ownership_of(model)
         self._kept_equal = ownership.kept_equal
         kept_equal = {
-            id(one): dist.get_process_group_ranks(wrapper.process_group)
+            one: dist.get_process_group_ranks(wrapper.process_group)
             for wrapper in wrappers_in(model.root)
-            for ignored in [ignored_by(wrapper)]
-            for one in wrapper.parameters()
-            if id(one) not in ignored
+            for one in kept_equal_by(wrapper)
         }
         mirrors = [one for one in (*model._all.values(), *model.outside) if one.kind != "buffer" and one.local.numel()]
         stage = island._stage, [name for name in model._all if name not in ownership.loose]
@@ -80,7 +78,7 @@ class Twins:
         told = self._of_all((dist.get_rank(), stage, places))
         self._ranks = [rank for rank, _, _ in told]
         self._groups: dict[str, list[int]] = {}
-        """For each tensor's name, the shards that can have the same values as this process, including itself."""
+        """Maps each tensor's name to the shards that can have the same values as this process, including itself."""
         for name, place in places.items():
             group = [part for part, (_, other, theirs) in enumerate(told) if other == stage and theirs.get(name) == place]
             if len(group) > 1:

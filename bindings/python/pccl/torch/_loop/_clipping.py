@@ -13,10 +13,11 @@ from typing import Any, Protocol
 
 import torch
 
+from .._state._optimizer_state import parameters_in
 from .._state._schedule import hooked_layer
 from .._state._step_rates import is_captured
 from ._clip_watch import ClipWatch
-from ._whole_step import WholeStep, parameters_in
+from ._whole_step import WholeStep
 
 BY_VALUE = "it clips each value of its gradient, and a part of a step has larger values than the whole step"
 

@@ -12,8 +12,7 @@ from typing import Any
 import torch
 
 from ..._serving import _tell
-from .._base import _launcher
-from .._base._launcher import refusal
+from .._base._launcher import old_run, refusal
 from .._directory._snapshot import set_aside
 from .._model import local_part
 from .._state._program_state import Scope
@@ -164,9 +163,9 @@ class EpochLoop(Loop):
     def _offer(self, step: int) -> None:
         self._hash_data()
         if (saved := json.loads(self._loaded.get("data_seen", "{}"))) and (cause := change_since(self._data_seen, saved)):
-            if self._saved.get("position", 0) >= self._shared.length and _launcher.old_run() != "load":
+            if self._saved.get("position", 0) >= self._shared.length and old_run() != "load":
                 advice = "Choose another directory to train on the new data, or set PCCL_OLD_RUN=load to keep the old model"
-                raise _launcher.refusal(ValueError(f"the checkpoint has finished on other data: {cause}. {advice}"))
+                raise refusal(ValueError(f"the checkpoint has finished on other data: {cause}. {advice}"))
             warnings.warn(f"this peer's data set differs from that of its checkpoint: {cause}", stacklevel=6)
         super()._offer(step)
         # The loaded schedulers are realigned before the join, because newcomers can receive their state during the join.

@@ -120,8 +120,8 @@ class Participant:
     """Connects a training loop to a run. The loop gets the run's step, learning rate and final model, and batches of its own.
 
     Args:
-        method: The class of a training method. The default is `AutoDiLoCo`, or DiLoCo if you pass
-            a setting of DiLoCo, such as `sync_every`.
+        method: The class of a training method. The default is `AutoDiLoCo`, or DiLoCo if you pass a setting of DiLoCo, such as
+            `sync_every`.
         model: The module to train, or a list of its parts. Several processes of torch.distributed join together as one island.
         optimizer: The inner optimizer, or a list of them. Their parameters are averaged, including those outside `model`.
         scheduler: A learning rate scheduler, or a list of them. It keeps the pace at which the program steps it.

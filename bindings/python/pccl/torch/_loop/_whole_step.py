@@ -122,10 +122,6 @@ def gradients_of(parameters: Iterable[torch.Tensor]) -> list[torch.Tensor]:
         return [one.to_local() if hasattr(one, "to_local") else one for one in found.values()]
 
 
-def parameters_in(optimizers: Iterable[Any]) -> list[torch.Tensor]:
-    return [one for optimizer in optimizers for group in getattr(optimizer, "param_groups", ()) for one in group["params"]]
-
-
 def multiply_gradients(parameters: Iterable[torch.Tensor], factor: float | torch.Tensor) -> None:
     kinds: dict[tuple[torch.device, torch.dtype], list[torch.Tensor]] = collections.defaultdict(list)
     with torch.no_grad():

@@ -6,7 +6,7 @@ and calls only the `__tensor_unflatten__` of a subclass of Tensor."""
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 import torch
@@ -30,8 +30,8 @@ def holder_of(optimizer: Any) -> Any:
     return inner.optim
 
 
-def parameters_in(optimizer: Any) -> list[torch.Tensor]:
-    return [parameter for group in optimizer.param_groups for parameter in group["params"]]
+def parameters_in(optimizers: Iterable[Any]) -> list[torch.Tensor]:
+    return [one for optimizer in optimizers for group in getattr(optimizer, "param_groups", ()) for one in group["params"]]
 
 
 def _mapped(value: Any, change: Callable[[Any], Any]) -> Any:
@@ -99,7 +99,7 @@ def load_state(holder: Any, saved: dict[str, Any], keeps_types: bool = True) -> 
     PyTorch casts each tensor to the type of its parameter. With `keeps_types`, that is undone, because an optimizer can keep
     float32 moments for 16-bit parameters."""
     numbers = [number for group in saved["param_groups"] for number in group["params"]]
-    parameters = dict(zip(numbers, parameters_in(holder), strict=True))
+    parameters = dict(zip(numbers, parameters_in([holder]), strict=True))
 
     def packed(number: Any, entry: Any) -> Any:
         return _mapped(entry, lambda one: _pack(one, parameters[number])) if number in parameters else entry

@@ -12,6 +12,7 @@ import torch
 from .._base._launcher import refusal
 from .._masters import layers_of, masters_of
 from .._model import _AVERAGED, Model, local_part
+from ._optimizer_state import parameters_in
 
 _MOST_FROZEN = 1 << 25
 """If the optimizers hold more frozen elements than this, and more than are trained, those are taken for the base model of an
@@ -19,8 +20,7 @@ adapter. Such a model is not expected to be trained later."""
 
 
 def held_by(optimizers: list[Any]) -> list[torch.Tensor]:
-    groups = [group for optimizer in optimizers for group in getattr(optimizer, "param_groups", [])]
-    return list({id(one): one for group in groups for one in group["params"]}.values())
+    return list({id(one): one for one in parameters_in(optimizers)}.values())
 
 
 def of_program(model: object, optimizers: list[Any]) -> list[torch.Tensor]:
