@@ -16,6 +16,7 @@ class AutoDiLoCo(Chaos):
         self.states = {}  # by outer step: the hash, and the heights of the fragments
         self.heights = {}  # by trainer
         self.inner_steps = self.left = 0
+        self.alone_at = set()  # the outer steps at which a trainer was the only member
 
     def trainer_options(self, host):
         return ["--auto-diloco"]
@@ -26,6 +27,8 @@ class AutoDiLoCo(Chaos):
             self.inner_steps += 1
         elif kind == "state":
             self.hear_state(trainer, *words.split())
+        elif kind == "alone":
+            self.alone_at.add(int(words))
         elif kind == "left":
             trainer.doomed, trainer.works = True, False
             self.left += 1
@@ -45,7 +48,8 @@ class AutoDiLoCo(Chaos):
         for (step, (_, before)), (later, (_, after)) in itertools.pairwise(sorted(self.states.items())):
             rises = [new - old for old, new in zip(before, after, strict=True) if new != old]
             # A member that was alone can put its deferred steps into all fragments with one outer step.
-            if later - step < len(rises) < len(before) or min(rises, default=0) < 0:
+            was_alone = not self.alone_at.isdisjoint(range(step, later + 1))
+            if (len(rises) > later - step and not (was_alone and len(rises) == len(before))) or min(rises, default=0) < 0:
                 self.wrong.append(f"the heights are {before} after outer step {step}, and {after} after outer step {later}")
 
     def calm(self):

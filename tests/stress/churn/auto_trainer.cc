@@ -55,6 +55,7 @@ public:
             tools::require("a step", (evaluates ? pcclTrainerEndRound : pcclTrainerStep)(trainer_.get(), &status));
             if ((status.events & PCCL_TRAINER_REJOINED) != 0) say("removed", "and has joined again");
             if ((status.events & PCCL_TRAINER_DIVERGED) != 0) say("wrong", "the outer states have diverged");
+            if (status.world_size == 1) say("alone", std::to_string(status.outer_steps));
             if ((status.events & PCCL_TRAINER_OUTER_STEP) != 0) report_state(status);
         }
         say("left", "");

@@ -34,7 +34,7 @@ def inner_step(model, optimizer, peer, step):
     optimizer.step()
 
 
-def train_together(master, kind, peers=2, steps=30, seed_of=lambda peer: 0, dtype=torch.float32, make=None, **settings):
+def train_together(master, kind, peers=2, steps=30, seed_of=lambda peer: 0, dtype=torch.float32, make=None, last_round=True, **settings):
     """Trains `peers` models with one method. Returns the models and the last status of each."""
     models = [(make or model_of)(seed_of(peer), dtype) for peer in range(peers)]
     trainers = [
@@ -48,7 +48,7 @@ def train_together(master, kind, peers=2, steps=30, seed_of=lambda peer: 0, dtyp
             for step in range(steps):
                 inner_step(model, optimizer, peer, step)
                 trainer.step()
-            status = trainer.finish()
+            status = trainer.finish(last_round=last_round)
         trainer.communicator.close()
         return status
 
@@ -127,12 +127,14 @@ def test_every_method_ends_with_the_same_bits_at_all_peers(master, kind):
 
 
 @pytest.mark.parametrize("kind", [methods.Gossip, methods.PushSum], ids=lambda kind: kind.__name__)
-def test_gossip_sends_models_to_neighbours(master, kind):
+@pytest.mark.parametrize("last_round", [False, True])
+def test_gossip_sends_models_to_neighbours(master, kind, last_round):
     models, statuses = train_together(
-        master, kind, peers=3, steps=60, seed_of=lambda peer: peer, graph=methods.Graph.RING, merge=methods.Merge.SYNCHRONOUS, exchange_wait_s=2
+        master, kind, peers=3, steps=60, seed_of=lambda peer: peer, graph=methods.Graph.RING, merge=methods.Merge.SYNCHRONOUS, exchange_wait_s=2,
+        last_round=last_round,
     )
     assert all(torch.isfinite(values(model)).all() for model in models)
-    assert torch.equal(values(models[0]), values(models[1])), "the last round gives all peers the mean"
+    assert torch.equal(values(models[0]), values(models[1])) == last_round, "only the last round gives all peers the mean"
     assert all(status.outer_steps >= 5 and status.inner_steps >= 60 for status in statuses)
     model_bytes = 4 * values(models[0]).numel()
     assert all(status.tx_bytes >= 5 * model_bytes and status.rx_bytes >= 5 * model_bytes for status in statuses)
