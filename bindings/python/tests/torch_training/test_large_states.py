@@ -53,7 +53,7 @@ def by_hand(communicator, rank, dtype, quantization, error_feedback=False, algor
 
 def by_trainer(communicator, rank, dtype, **wire):
     model = model_of(dtype)
-    with pccl.torch.DiLoCo(model, communicator=communicator, sync_every=1, **wire) as trainer:
+    with pccl.torch.DiLoCo(model, communicator=communicator, sync_every=1, outer_lr=0.7, **wire) as trainer:
         for step in range(3):
             move(model, 10 * step + rank + 1)
             assert not trainer.step().diverged
@@ -98,7 +98,7 @@ def test_sparse_rounds_have_the_bits_of_plain_sparse_all_reduces(master):
 
     def trained(communicator, rank):
         model = model_of()
-        with pccl.torch.SparseLoCo(model, communicator=communicator, sync_every=1) as trainer:
+        with pccl.torch.SparseLoCo(model, communicator=communicator, sync_every=1, outer_optimizer="sgd") as trainer:
             for step in range(3):
                 move(model, 10 * step + rank + 1)
                 trainer.step()
@@ -114,7 +114,9 @@ def test_sparse_rounds_have_the_bits_of_plain_sparse_all_reduces(master):
 def test_contribution_that_is_not_finite_is_left_out(master, quantization):
     def train(communicator, rank):
         model = model_of()
-        with pccl.torch.DiLoCo(model, communicator=communicator, sync_every=1, quantization=quantization) as trainer:
+        with pccl.torch.DiLoCo(
+            model, communicator=communicator, sync_every=1, outer_lr=0.7, quantization=quantization
+        ) as trainer:
             move(model, 1)
             if rank == 1:
                 model[2].data[-1] = float("inf")
@@ -194,7 +196,7 @@ def test_newcomer_catches_up_and_no_state_is_sent_at_its_admission(master, metho
         joining.join()
         per_round = before.tx_bytes / (1 if method == "AsyncDiLoCo" else 2)
         sent = status.tx_bytes - before.tx_bytes + trainers[1].status.tx_bytes - other.tx_bytes
-        fetched = (8 if method == "DiLoCo" else 4) * sum(SIZES) + models[0].frozen.nbytes  # the counters include it, once
+        fetched = (4 if method == "AsyncDiLoCo" else 8) * sum(SIZES) + models[0].frozen.nbytes  # the counters include it, once
         assert sent - fetched < 2 * 2.5 * per_round * (status.inner_steps - before.inner_steps)
         assert trainers[2].status.rx_bytes > 8 * sum(SIZES)
         assert not any(status.diverged for _ in range(2) for status in step_all(3))
