@@ -111,7 +111,8 @@ if(TARGET protocol_tests AND TARGET peer_tests AND TARGET train_tests)
   pccl_compile_together(tls_tests "unit/tls_private_file_test.cc unit/tls_session_test.cc")
   pccl_compile_together(peer_tests unit/peer_spoiled_buffer_test.cc
       "unit/peer_engine_test.cc unit/peer_invalid_frames_test.cc unit/peer_message_order_test.cc unit/peer_message_transfer_test.cc unit/peer_small_calls_test.cc unit/peer_worked_frames_test.cc")
-  pccl_compile_together(train_tests "unit/train_fault_test.cc unit/train_gossip_test.cc unit/train_vector_test.cc" unit/train_finite_test.cc)
+  pccl_compile_together(train_tests "unit/train_fault_test.cc unit/train_gossip_test.cc unit/train_vector_test.cc"
+      "unit/train_device_test.cc unit/train_overlap_test.cc" unit/train_finite_test.cc)
 endif()
 
 foreach(target device_tests train_tests)  # these use the simulated device

@@ -55,7 +55,7 @@ LARGEST_CLASSES = {
     ("src/peer/link/link.h", "Link"): (66, 91),
     ("src/peer/link/lane.h", "Lane"): (66, 85),
     ("src/peer/runtime.h", "Runtime"): (51, 98),
-    ("src/train/adaptive/adaptive_trainer.h", "AdaptiveTrainer"): (28, 100),
+    ("src/train/adaptive/adaptive_trainer.h", "AdaptiveTrainer"): (28, 99),
     ("src/train/run/run_membership.h", "RunMembership"): (40, 59),
     ("src/peer/ops/engine.h", "Engine"): (28, 61),
     ("src/train/gossip/gossip_trainer.h", "GossipTrainer"): (29, 57),

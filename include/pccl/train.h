@@ -279,8 +279,9 @@ typedef struct pcclTrainerConfig_t {
      * this setting. */
     pcclDeviceType_t outer_state_device;
     /** Parameters on a device: the cudaStream_t on which the program uses them, with the values of pcclReduceOptions_t. The
-     * trainer waits for its work on the device. After each call, the parameters are valid for every stream. NULL: the program's
-     * work has ended when it calls the trainer. */
+     * trainer waits for its work on the device. After each call, the parameters are valid for every stream, except after a step
+     * of pcclMethodAutoDiLoCo, which only queues its work on this stream. NULL: the program's work has ended when it calls the
+     * trainer. */
     void *stream;
     /** pcclMethodSparse: values that a peer sends of each 4096, 1 to 4096; default 64. */
     uint32_t sparse_keep;

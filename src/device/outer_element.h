@@ -32,6 +32,7 @@ struct OuterCall {
         nesterov,    ///< momentum = by momentum + gradient; state -= rate (gradient + push momentum)
         multiply,    ///< state *= by
         divide,      ///< state /= by
+        correct,     ///< parameters -= correction, which has their type
         squares      ///< state = the sums of squares, by lane, of the `summed` elements of `gradient`
     };
     Op op = Op::load;
@@ -44,6 +45,7 @@ struct OuterCall {
     float rate = 0.0F, by = 0.0F, push = 0.0F;
     std::size_t count = 0;
     std::size_t summed = 0;
+    const void *correction = nullptr;
 };
 
 PCCL_ELEMENT inline float widen_half(std::uint16_t h) {
@@ -78,12 +80,14 @@ PCCL_ELEMENT inline std::uint16_t narrow_bfloat(float value) {
     return static_cast<std::uint16_t>((bits + 0x7FFFU + ((bits >> 16U) & 1U)) >> 16U);
 }
 
-/// Parameter `i` as float32. Parameters are aligned to their type.
-PCCL_ELEMENT inline float parameter(const OuterCall &c, std::size_t i) {
-    if (c.type == op::Type::f32) return static_cast<const float *>(c.parameters)[i];
-    const std::uint16_t word = static_cast<const std::uint16_t *>(c.parameters)[i];
-    return c.type == op::Type::f16 ? widen_half(word) : widen_bfloat(word);
+/// Element `i` as float32. The elements are aligned to their type.
+PCCL_ELEMENT inline float element_of(op::Type type, const void *elements, std::size_t i) {
+    if (type == op::Type::f32) return static_cast<const float *>(elements)[i];
+    const std::uint16_t word = static_cast<const std::uint16_t *>(elements)[i];
+    return type == op::Type::f16 ? widen_half(word) : widen_bfloat(word);
 }
+
+PCCL_ELEMENT inline float parameter(const OuterCall &c, std::size_t i) { return element_of(c.type, c.parameters, i); }
 
 PCCL_ELEMENT inline void set_parameter(const OuterCall &c, std::size_t i, float value) {
     if (c.type == op::Type::f32)
@@ -145,6 +149,7 @@ PCCL_ELEMENT inline void outer_element(const OuterCall &c, std::size_t i) {
     }
     case OuterCall::Op::multiply: c.state[i] = c.state[i] * c.by; return;
     case OuterCall::Op::divide: c.state[i] = c.state[i] / c.by; return;
+    case OuterCall::Op::correct: set_parameter(c, i, parameter(c, i) - element_of(c.type, c.correction, i)); return;
     case OuterCall::Op::squares: c.state[i] = lane_of_squares(c, i); return;
     }
 }

@@ -353,12 +353,6 @@ Status Trainer::make_step(bool end_round) {
     return end_step(std::move(outcome), order, !is_due_anyway || !may_depart());
 }
 
-Status Trainer::stop_queueing() {
-    Status outcome = arithmetic_->wait();
-    if (ParameterAccess *const access = arithmetic_->access()) access->end_queueing();
-    return outcome;
-}
-
 /// The processes of an island agree on the outcome, and on whether they leave or obey an order.
 Status Trainer::end_step(Status outcome, RunOrder order, bool within_round) {
     bool leaves = next_step_ == NextStep::leaves || (may_depart() && collectives_->leave_requested()) || would_miss_deadline();
@@ -370,7 +364,7 @@ Status Trainer::end_step(Status outcome, RunOrder order, bool within_round) {
     bool acts = leaves || rests || order.kind != RunOrder::Kind::none;
     PCCL_TRY(leave(consensus_.conclude(std::move(outcome), acts)));
     if (!acts) return {};
-    PCCL_TRY(leave(stop_queueing()));
+    PCCL_TRY(leave(arithmetic_->wait()));
     std::uint64_t word = order.word();
     PCCL_TRY(leave(consensus_.any(IslandConsensus::Topic::order, leaves)));
     PCCL_TRY(leave(consensus_.largest(IslandConsensus::Topic::order, word)));

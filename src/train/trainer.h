@@ -112,9 +112,13 @@ public:
     Status synchronize(const std::string &attachment);
     /// After PCCL_TRAINER_RUN_MODEL.
     virtual std::string take_attachment() { return {}; }
+    struct Queueing {
+        bool queues = false;            ///< if not, the program must wait for its devices before the step
+        std::size_t staging_bytes = 0;  ///< the size of the buffer that queueing needs
+    };
     /// Until a call with null, a step only queues its work on the parameters, which are then valid on this stream alone.
-    /// False: it cannot, and the program must wait for its devices before the step.
-    virtual bool queue_on(void * /*stream*/) { return false; }
+    /// `buffer` is memory of their device that outlives the trainer. A trainer that was never given one allocates it.
+    virtual Queueing queue_on(void * /*stream*/, std::optional<std::span<std::byte>> /*buffer*/) { return {}; }
     /// `last_round`: the inner steps since the last outer step are averaged first.
     Status finish(bool last_round = false);
     /// The program has come to its end without finish().
@@ -193,6 +197,8 @@ protected:
     virtual Status send_held_steps() { return {}; }
     /// As send_held_steps(), without the communicator. It reads the parameters.
     virtual void keep_held_steps() {}
+    /// Makes the outer state complete, and keeps background work from changing it until the next step.
+    virtual void settle_state() {}
     /// The run seems to be faster without this peer.
     virtual bool must_rest() const { return false; }
     /// Leaves the run, and blocks until this peer is in it again.
@@ -301,9 +307,6 @@ protected:
     pcclTrainerConfig_t config_;
     const MethodTraits &method_;
     std::unique_ptr<Collectives> collectives_;
-    /// Also waits for the queued work.
-    Status stop_queueing();
-
     std::vector<Parameter> parameters_;
     Layout layout_;
     device::Place place_;  ///< of the outer state

@@ -69,8 +69,9 @@ Status Trainer::resume_wanted(const OwnState &own) {
 /// A program that reads the outer state must find the steps that a lone member has held back. One process of an island cannot
 /// change that state by itself.
 void Trainer::update_for_reading() const {
-    if (!life_.trains() || busy_ || !consensus_.is_single_process()) return;
-    const_cast<Trainer *>(this)->keep_held_steps();  // NOLINT(*-const-cast): the C interface has it const
+    auto *const self = const_cast<Trainer *>(this);  // NOLINT(*-const-cast): the C interface has it const
+    self->settle_state();
+    if (life_.trains() && !busy_ && consensus_.is_single_process()) self->keep_held_steps();
 }
 
 Status Trainer::save(const std::string &path) const {

@@ -45,10 +45,28 @@ TEST(Planner, LongRunBeginsWithShortRoundsAndKeepsFourBits) {
     EXPECT_EQ(settled(four_with(0.1, 60)).interval, 1U);
 }
 
-TEST(Planner, ArithmeticBlocksAProgramForLessThanFivePercent) {
-    const Plan plan = settled(four_with(0.5, 1000, 0.3));
-    EXPECT_LT(0.3 / static_cast<double>(plan.interval), 0.05);
-    EXPECT_THAT(plan.reason_text(), testing::HasSubstr("shorter rounds would block"));
+TEST(Planner, CheapSyncsGiveShortRoundsAndCostLessThanAPercent) {
+    SyncMeasures fleet = four_with(0.5, 5000, 0.01);
+    fleet.elements = 250'000'000;
+    const Plan plan = settled(fleet);
+    EXPECT_LE(kSyncsPerRound * plan.interval, 32U);
+    EXPECT_LT(0.01 / static_cast<double>(plan.interval), 0.01);
+}
+
+TEST(Planner, ArithmeticInTheBackgroundCountsInTheOverlap) {
+    SyncMeasures fleet = four_with(1.2);
+    const Plan without = settled(fleet);
+    fleet.arithmetic_s = 3.0;
+    const Plan plan = settled(fleet);
+    EXPECT_EQ(plan.overlap(), without.overlap() + 3.0);
+    EXPECT_EQ(plan.interval, 5U);
+    EXPECT_EQ(plan.bits, without.bits);
+}
+
+TEST(Planner, LoneMemberLosesAboutAPercentToCostlySyncs) {
+    SyncMeasures alone = four_with(0.0, 20'000, 2.0);
+    alone.members = 1;
+    EXPECT_LT(2.0 / static_cast<double>(settled(alone, {}, 80).interval), 0.011);
 }
 
 TEST(Planner, OneStallChangesLittle) {
@@ -117,25 +135,26 @@ TEST(Planner, EvaluationsCountInTheCostOfALink) {
     EXPECT_EQ(plan.slow_among(links_of({{3, 1.0}, {1, 10.0}})).slow_members, 1U);
 }
 
-/// A sync blocks a program for 3 ns an element.
+/// The host computes for 3 ns an element in the background, and the passes on the GPU take 1 ms and 5 ps an element.
 SyncMeasures real_fleet(double parameters, std::uint64_t members, double step_s, double bits_per_s, std::uint64_t run_steps) {
     const double elements = parameters / kSyncsPerRound;
     return {.run_steps = run_steps,
             .members = members,
             .step_s = step_s,
             .average_s = 2 * 4.25 * elements / bits_per_s,
-            .cost = 3e-9 * elements / step_s,
+            .cost = (1e-3 + 5e-12 * elements) / step_s,
+            .arithmetic_s = 3e-9 * elements,
             .elements = static_cast<std::uint64_t>(elements)};
 }
 
 TEST(PlannerAtRealSizes, ShortRunHasManyRounds) {
     const Plan plan = settled(real_fleet(7e9, 4, 2.0, 100e9, 1000));
     EXPECT_GE(1000 / (kSyncsPerRound * plan.interval), 12U);
-    EXPECT_LE(plan.cost / static_cast<double>(plan.interval), 0.15);
+    EXPECT_LE(plan.cost / static_cast<double>(plan.interval), 0.01);
 }
 
 TEST(PlannerAtRealSizes, IdleLinksKeepFourBitsAndAllMachines) {
-    for (const double bits_per_s : {1e9, 1e9 / 3}) {
+    for (const double bits_per_s : {1e10, 1e10 / 3}) {
         const Plan plan = settled(real_fleet(7e9, 256, 2.0, bits_per_s, 10'000));
         EXPECT_EQ(plan.bits_for(plan.elements, 256), 4U);
         EXPECT_TRUE(plan.makes_links(256));
@@ -158,7 +177,7 @@ TEST(PlannerAtRealSizes, LongRunFindsAHopelessLinkDespiteChurn) {
 
 TEST(PlannerAtRealSizes, SlowStepsGiveModerateRounds) {
     const Plan plan = settled(real_fleet(7e9, 4, 30.0, 1e9, 100'000), {}, 100);
-    EXPECT_THAT(kSyncsPerRound * plan.interval, testing::AllOf(testing::Ge(50U), testing::Le(200U)));
+    EXPECT_THAT(kSyncsPerRound * plan.interval, testing::AllOf(testing::Ge(16U), testing::Le(100U)));
 }
 
 TEST(PlannerAtRealSizes, RingOfManyNeverRoundsCoarsely) {
@@ -190,7 +209,7 @@ TEST(Planner, AnyMeasuresGiveAUsablePlan) {
     Plan plan;
     for (; plan.syncs < 20'000; ++plan.syncs) {
         plan = plan.after({random() >> (1 + random() % 63), random() >> random() % 64, 1 + plan.syncs / 50 % 5, any(), any(),
-                           any(), random() % 2 == 0});
+                           any(), any(), random() % 2 == 0});
         ASSERT_TRUE(plan.interval >= 1 && plan.interval <= 1U << 20U && plan.next_sync_at > plan.step);
         ASSERT_TRUE(std::isfinite(plan.round() + plan.overlap()) && (plan.bits == 2 || plan.bits == 4 || plan.bits == 8));
     }

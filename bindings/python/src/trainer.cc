@@ -331,13 +331,20 @@ nb::bytes Trainer::take_attachment() {
     return nb::bytes(bytes.data(), bytes.size());
 }
 
-bool Trainer::queue_on(std::uintptr_t stream) {
-    bool queues = false;
+nb::tuple Trainer::queue_on(std::uintptr_t stream, const nb::object &buffer) {
+    std::span<std::byte> memory;
+    if (!buffer.is_none()) {
+        const auto &view = nb::cast<const View &>(buffer);
+        memory = {static_cast<std::byte *>(view.data()), view.count()};
+        // A sync in flight can still use an earlier buffer, so all are kept.
+        kept_["pccl.staging." + std::to_string(reinterpret_cast<std::uintptr_t>(view.data()))] = buffer;
+    }
+    pccl::train::Trainer::Queueing answer;
     with_library("pcclTrainerStep", Access::reads, [&](pccl::train::Trainer &t) {
-        queues = t.queue_on(reinterpret_cast<void *>(stream));  // NOLINT(performance-no-int-to-ptr): PyTorch gives a number
+        answer = t.queue_on(reinterpret_cast<void *>(stream), memory);  // NOLINT(performance-no-int-to-ptr): from PyTorch
         return pccl::Status{};
     });
-    return queues;
+    return nb::make_tuple(answer.queues, answer.staging_bytes);
 }
 
 bool Trainer::confirm_end() {
@@ -504,7 +511,7 @@ void bind_trainer(nb::module_ &module) {
         .def("take_samples", &Trainer::take_samples, nb::arg("epoch"), nb::arg("most"), nb::arg("ahead"),
              nb::arg("attachment") = nb::none())
         .def("take_attachment", &Trainer::take_attachment)
-        .def("queue_on", &Trainer::queue_on)
+        .def("queue_on", &Trainer::queue_on, nb::arg("stream"), nb::arg("buffer").none())
         .def("take_final_model", &Trainer::take_final_model)
         .def("confirm_end", &Trainer::confirm_end)
         .def("note_other_end", &Trainer::note_other_end)

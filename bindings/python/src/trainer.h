@@ -53,7 +53,8 @@ public:
                            const std::optional<nb::bytes> &attachment);
     void synchronize(const nb::bytes &attachment, std::optional<double> timeout);
     nb::bytes take_attachment();
-    bool queue_on(std::uintptr_t stream);
+    /// Returns the fields of pccl::train::Trainer::Queueing. `buffer` is a View of bytes, or None for no buffer.
+    nb::tuple queue_on(std::uintptr_t stream, const nb::object &buffer);
     void take_final_model(std::uint64_t step);
     bool confirm_end();
     void note_other_end();

@@ -413,11 +413,12 @@ void AuditedQueue::outer(const OuterCall &call) {
         using enum Part::Use;
         run(launch_of("outer", variant_of(call.op, call.type), call.type, now),
             {part(changed, call.parameters, call.type), part(changed, call.state, Type::f32),
-             part(changed, call.momentum, Type::f32), part(read, call.start, Type::f32), part(read, call.gradient, Type::f32)},
+             part(changed, call.momentum, Type::f32), part(read, call.start, Type::f32), part(read, call.gradient, Type::f32),
+             part(read, call.correction, call.type)},
             [=](Kernels &k, void **at) {
                 const auto floats = [&](int i) { return static_cast<float *>(at[i]); };
-                k.outer(
-                    {call.op, call.type, at[0], floats(1), floats(2), floats(3), floats(4), call.rate, call.by, call.push, now});
+                k.outer({call.op, call.type, at[0], floats(1), floats(2), floats(3), floats(4), call.rate, call.by, call.push,
+                         now, 0, at[5]});
             });
     });
 }

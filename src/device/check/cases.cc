@@ -236,6 +236,7 @@ void add_sparse_cases(Trial &trial, std::size_t count, std::size_t keep) {
 /// The inputs are finite: processors differ in the bits of the NaN that an operation of a trainer returns.
 void add_outer_cases(Trial &trial, Type type, std::size_t count) {
     const Bytes values = moderate_elements(type, count, trial.random());
+    const Bytes changes = moderate_elements(type, count, trial.random());
     Bytes floats[4];
     for (Bytes &each : floats)
         each = moderate_elements(Type::f32, count, trial.random());
@@ -246,11 +247,11 @@ void add_outer_cases(Trial &trial, Type type, std::size_t count) {
         const std::size_t parameters = trial.input(values, size_of(type));
         const std::size_t state = sums ? trial.output(4 * lanes, 4) : trial.input(floats[0], 4);
         const std::size_t momentum = trial.input(floats[1], 4), start = trial.input(floats[2], 4);
-        const std::size_t gradient = trial.input(floats[3], 4);
+        const std::size_t gradient = trial.input(floats[3], 4), correction = trial.input(changes, size_of(type));
         const std::string variant = "operation " + std::to_string(number) + " on " + name_of(type);
         trial.add(name_of_case("outer", variant, count), [=](Kernels &k, std::byte *at) {
             k.outer({op, type, at + parameters, as<float>(at + state), as<float>(at + momentum), as<float>(at + start),
-                     as<float>(at + gradient), 0.7F, 0.9F, 0.8F, sums ? lanes : count, count});
+                     as<float>(at + gradient), 0.7F, 0.9F, 0.8F, sums ? lanes : count, count, at + correction});
         });
     }
     if (type != Type::f32) return;

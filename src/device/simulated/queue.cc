@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <array>
+#include <chrono>
 #include <csignal>
 #include <cstdio>
 #include <cstring>
@@ -61,9 +62,10 @@ void SimulatedQueue::fail(Error error) {
     if (!failure_) failure_ = std::move(error);
 }
 
-void SimulatedQueue::add(std::function<Status()> work) {
-    stream_->add([this, work = std::move(work)] {
+void SimulatedQueue::add(double bytes_s, std::function<Status()> work) {
+    stream_->add([this, bytes_s, work = std::move(work)] {
         if (!failure()) return;
+        stream_->spend(kLaunchS + bytes_s);
         if (memory().failure(pccl_sim_work).now())
             return fail({pcclInternalError, "simulated device " + std::to_string(device_) + ": a test made this work fail"});
         if (const Status done = work(); !done) fail(done.error());
@@ -73,7 +75,10 @@ void SimulatedQueue::add(std::function<Status()> work) {
 void SimulatedQueue::launch(std::initializer_list<Range> ranges, std::function<void(Addresses)> kernel) {
     std::array<Range, kMostRanges> kept{};
     std::copy(ranges.begin(), ranges.end(), kept.begin());
-    add([this, kept, kernel = std::move(kernel)]() -> Status {
+    std::size_t moved = kept.front().bytes;
+    for (const Range &range : kept)
+        moved += range.bytes;
+    add(static_cast<double>(moved) / kMemoryBytesPerS, [this, kept, kernel = std::move(kernel)]() -> Status {
         std::array<std::byte *, kMostRanges> at{};
         for (std::size_t i = 0; i < kMostRanges; ++i) {
             const auto [address, bytes] = kept[i];
@@ -92,20 +97,36 @@ void SimulatedQueue::launch(std::initializer_list<Range> ranges, std::function<v
 void SimulatedQueue::wait_for(void *stream) {
     const auto other = stream_of(stream);
     if (other == nullptr) return fail({pcclInvalidArgument, "the stream does not exist. Pass a stream of this process"});
-    stream_->add([other, end = other->end()] { other->wait(end); });
+    stream_->follow(other);
 }
 
 void SimulatedQueue::release_to(void *stream) {
     const auto other = stream_of(stream);
     if (other == nullptr) return fail({pcclInvalidArgument, "the stream does not exist. Pass a stream of this process"});
-    other->add([own = stream_, end = stream_->end()] { own->wait(end); });
+    other->follow(stream_);
+}
+
+void SimulatedQueue::run_on_host(std::function<void()> work) {
+    stream_->add([this, work = std::move(work)] {
+        const auto start = std::chrono::steady_clock::now();
+        work();
+        stream_->spend(kLaunchS + std::chrono::duration<double>(std::chrono::steady_clock::now() - start).count());
+    });
+}
+
+void SimulatedQueue::call(std::function<void()> then) {
+    stream_->add([this, then = std::move(then)] {
+        stream_->spend(kLaunchS);
+        then();
+    });
 }
 
 void SimulatedQueue::copy(void *to, const void *from, std::size_t bytes) {
     if (bytes == 0) return;
     DeviceMemory &all = memory();
     const bool to_host = all.device_of(to) == Place::kHost, from_host = all.device_of(from) == Place::kHost;
-    add([=, this, &all]() -> Status {
+    const double bytes_per_s = to_host || from_host ? kBusBytesPerS : kMemoryBytesPerS / 2.0;
+    add(static_cast<double>(bytes) / bytes_per_s, [=, this, &all]() -> Status {
         auto *target = static_cast<std::byte *>(to);
         const auto *source = static_cast<const std::byte *>(from);
         if (!to_host) target = all.access(to, bytes);
@@ -221,7 +242,8 @@ void SimulatedQueue::scatter(float *data, std::size_t count, const Entries &entr
 void SimulatedQueue::outer(const OuterCall &call) {
     const auto range = [&](const void *address, std::size_t size) { return Range{address, address ? call.count * size : 0}; };
     launch({range(call.parameters, op::size_of(call.type)), range(call.state, 4), range(call.momentum, 4), range(call.start, 4),
-            call.summed != 0 ? Range{call.gradient, call.summed * 4} : range(call.gradient, 4)},
+            call.summed != 0 ? Range{call.gradient, call.summed * 4} : range(call.gradient, 4),
+            range(call.correction, op::size_of(call.type))},
            [call](Addresses at) {
                OuterCall here = call;
                here.parameters = at[0];
@@ -229,6 +251,7 @@ void SimulatedQueue::outer(const OuterCall &call) {
                here.momentum = reinterpret_cast<float *>(at[2]);
                here.start = reinterpret_cast<const float *>(at[3]);
                here.gradient = reinterpret_cast<const float *>(at[4]);
+               here.correction = at[5];
                device::outer(kRunHere, here);
            });
 }

@@ -39,8 +39,8 @@ public:
 
     Mark mark() override { return stream_->end(); }
     Result<bool> passed(Mark mark) override;
-    void run_on_host(std::function<void()> work) override { stream_->add(std::move(work)); }
-    void call(std::function<void()> then) override { stream_->add(std::move(then)); }
+    void run_on_host(std::function<void()> work) override;
+    void call(std::function<void()> then) override;
     Status drain() override;
 
 private:
@@ -52,9 +52,9 @@ private:
     using Addresses = std::byte *const *;
     static constexpr std::size_t kMostRanges = 6;
 
-    /// Adds work, which is skipped if the queue has failed until then.
-    void add(std::function<Status()> work);
-    /// Adds a kernel that accesses these ranges.
+    /// Adds work, which is skipped if the queue has failed until then. Its bytes take `bytes_s` on the stream's clock.
+    void add(double bytes_s, std::function<Status()> work);
+    /// Adds a kernel that accesses these ranges. On the clock, it reads each of them, and writes the first.
     void launch(std::initializer_list<Range> ranges, std::function<void(Addresses)> kernel);
     void convert(void *out, std::size_t out_bytes, const void *in, std::size_t in_bytes, std::function<void(Addresses)> kernel);
     void unpack(const QuantizedCall &call, op::Type to) override;

@@ -3,6 +3,10 @@
 // The memory of a simulated device cannot be touched by the program: a stray read or write is a segmentation fault. Copies and
 // kernels run later, in the order of their queue, on a thread, after random delays. So a missing wait gives a wrong result.
 //
+// Each stream has a simulated clock. Bytes move at 4 TB/s in the device's memory and at 25 GB/s over the bus, and each launch,
+// copy or event takes 10 microseconds more. A host function counts with its real time. A stream that waits for another one takes
+// the later of their times.
+//
 // PCCL_SIMULATED_DEVICES is the number of devices (2), PCCL_SIMULATED_DELAY_US the longest delay (200) and PCCL_SIMULATED_SEED
 // the seed of the delays (1). All functions: any thread.
 #pragma once
@@ -34,6 +38,8 @@ PCCL_SIM_EXPORT void pccl_sim_stream_write(void *stream, void *to_device, const 
 PCCL_SIM_EXPORT void pccl_sim_stream_read(void *stream, void *to, const void *from_device, size_t bytes);
 /** Waits for the work that the stream holds now. */
 PCCL_SIM_EXPORT void pccl_sim_stream_wait(void *stream);
+/** Waits for the work that the stream holds now, and returns the simulated seconds that PCCL's work has cost the stream. */
+PCCL_SIM_EXPORT double pccl_sim_stream_clock(void *stream);
 
 typedef enum pccl_sim_step_t {
     pccl_sim_allocation = 0,        /**< memory of a device */

@@ -1,5 +1,6 @@
 #include "device/simulated/stream.h"
 
+#include <algorithm>
 #include <atomic>
 #include <chrono>
 #include <cstdlib>
@@ -62,6 +63,15 @@ bool Stream::passed(std::uint64_t end) const {
 void Stream::wait(std::uint64_t end) const {
     std::unique_lock lock(mutex_);
     changed_.wait(lock, [&] { return done_ >= end; });
+}
+
+void Stream::follow(const std::shared_ptr<Stream> &other) {
+    const auto passed_s = std::make_shared<double>();
+    const std::uint64_t end = other->add([&stream = *other, passed_s] { *passed_s = stream.clock_s(); });
+    add([this, other, end, passed_s] {
+        other->wait(end);
+        clock_s_ = std::max(clock_s(), *passed_s) + kLaunchS;
+    });
 }
 
 void Stream::run() {
@@ -149,6 +159,11 @@ void pccl_sim_stream_write(void *stream, void *to_device, const void *from, size
 
 void pccl_sim_stream_read(void *stream, void *to, const void *from_device, size_t bytes) {
     stream_of(stream)->add([=] { pccl_sim_read(to, from_device, bytes); });
+}
+
+double pccl_sim_stream_clock(void *stream) {
+    pccl_sim_stream_wait(stream);
+    return stream_of(stream)->clock_s();
 }
 
 void pccl_sim_stream_wait(void *stream) {

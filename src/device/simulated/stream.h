@@ -4,6 +4,7 @@
 // all. Any thread.
 #pragma once
 
+#include <atomic>
 #include <condition_variable>
 #include <cstdint>
 #include <deque>
@@ -14,6 +15,11 @@
 #include <thread>
 
 namespace pccl::device::simulated {
+
+constexpr double kMemoryBytesPerS = 4e12;
+constexpr double kBusBytesPerS = 25e9;
+/// The simulated time of each launch, copy or event, in addition to the time of its bytes.
+constexpr double kLaunchS = 10e-6;
 
 class Stream {
 public:
@@ -28,6 +34,13 @@ public:
     bool passed(std::uint64_t end) const;
     /// Waits until the stream has passed `end`. Not on the stream's own thread.
     void wait(std::uint64_t end) const;
+    /// Makes later pieces wait for those that `other` holds now, in real time and on the clock.
+    void follow(const std::shared_ptr<Stream> &other);
+
+    /// Returns the simulated time in seconds at which the last piece has ended. simulated_device.h explains that clock.
+    double clock_s() const { return clock_s_; }
+    /// Advances the clock. Only a piece of this stream may call it.
+    void spend(double seconds) { clock_s_ = clock_s_ + seconds; }
 
 private:
     void run();
@@ -39,6 +52,7 @@ private:
     std::uint64_t added_ = 0;
     std::uint64_t done_ = 0;
     bool ending_ = false;
+    std::atomic<double> clock_s_ = 0.0;
     std::minstd_rand random_;
     std::thread thread_;
 };

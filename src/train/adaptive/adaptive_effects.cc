@@ -68,6 +68,7 @@ StepFactors AdaptiveTrainer::choose_step(std::size_t fragment, const Counters &c
 Status AdaptiveTrainer::carry_out(const adaptive::Launch &effect, Answer &answer) {
     const Clock::Time start = now();
     const std::size_t fragment = effect.fragment, elements = layout_.fragments[fragment].count;
+    overlap_->drop_correction();
     Contribution c;
     if (const std::uint32_t bits = schedule_.plan().bits_for(elements, membership_->world()); bits != 32) {
         c.makes_links = schedule_.plan().makes_links(membership_->world());
@@ -93,6 +94,7 @@ Status AdaptiveTrainer::carry_out(const adaptive::Launch &effect, Answer &answer
         .step = effect.step,
         .step_s = pace_.step_s(),
         .cost = pace_.take_cost(),
+        .arithmetic_s = costs_.arithmetic_s,
         .is_late = is_absent(),
         .serves = sync_->has_followers(),
         .follower_bytes_per_s = sync_->source() ? sync_->source()->slowest_follower() : 0.0,
@@ -104,7 +106,7 @@ Status AdaptiveTrainer::carry_out(const adaptive::Launch &effect, Answer &answer
         .steps = steps,
         .share = lag.share(),
         .counts_samples = weight_unit_ == WeightUnit::samples,
-        .sent_bytes = sent_bytes_,
+        .sent_bytes = costs_.sent_bytes,
         .most_bytes_per_s = std::max(budget / 2.0, budget - setup_.directory.value_or(DirectoryFacts{}).bytes_per_s),
         .may_rest = sync_->source() != nullptr};
     if (epochs_) {
@@ -132,25 +134,32 @@ Status AdaptiveTrainer::carry_out(const adaptive::Launch &effect, Answer &answer
     c.arrived = [this, fragment, sent, weight = static_cast<float>(c.weight)](const Average &average) {
         if (average.outcome && !average.nothing && average.world > 1 && !average.outliers.own)
             erased_.find(layout_.fragments[fragment], sync_->averages()[fragment], sent, weight);
+        overlap_->step_ahead(average, erased_);
         has_arrived_ = true;
     };
-    if (queues() && !is_absent()) c.await_values = wait_for_values(layout_.fragments[fragment]);
+    overlap_->attach(c);
     has_arrived_ = false;
     sync_->claim(fragment, membership_->world());
-    PCCL_TRY(launch(fragment, std::move(c), shared_counters()));
-    answer = adaptive::Launched{start};
-    return {};
+    Status outcome = launch(fragment, std::move(c), shared_counters());
+    if (outcome)
+        answer = adaptive::Launched{start};
+    else
+        static_cast<void>(overlap_->end());
+    return outcome;
 }
 
 /// This needs no other process of the island. The status counts no missed round, because a sync does not expect every program.
 Status AdaptiveTrainer::carry_out(const adaptive::Apply &, Answer &answer) {
     using Own = adaptive::Applied::Own;
     FragmentSync::Collected collected;
+    overlap_->hold();
     applied_ = collect(collected, false);
-    const auto undone = device_pace_ ? await_merges() : adaptive::Applied::Undone::nothing;
+    const OverlappedSync::Outcome overlapped = overlap_->end();
+    if (applied_) applied_ = overlapped.status;
+    if (overlapped.was_late) queues_from_ = steps_made_ + 8 * schedule_.plan().most_steps_ahead();
     const Average &average = collected.average;
     if (average.outcome) average_s_ = average.seconds;
-    sent_bytes_ = average.tx_bytes;
+    costs_ = {average.tx_bytes, overlapped.seconds};
     Own own = Own::left_out;
     bool has_erased = false;
     double weight = 0.0;
@@ -174,7 +183,7 @@ Status AdaptiveTrainer::carry_out(const adaptive::Apply &, Answer &answer) {
     // The samples of a clipped contribution are done, because another attempt would have the same size.
     const bool is_spoiled = health_.was_outlier() && (!epochs_ || average.outliers.own_scale == 0.0F);
     if (epochs_ && !verdict_.attachment.empty()) unseen_attachment_ = verdict_.attachment;
-    answer = adaptive::Applied{verdict_, is_spoiled ? Own::outlier : own, average_s_, has_erased, undone, weight};
+    answer = adaptive::Applied{verdict_, is_spoiled ? Own::outlier : own, average_s_, has_erased, overlapped.was_late, weight};
     average_s_ -= verdict_.extra_s;
     return {};
 }
@@ -183,20 +192,33 @@ Status AdaptiveTrainer::carry_out(const adaptive::Apply &, Answer &answer) {
 
 Status AdaptiveTrainer::carry_out(const adaptive::TakeSteps &effect, Answer &answer) {
     const Fragment &fragment = layout_.fragments[effect.fragment];
-    const std::size_t first = arithmetic_->take_steps(fragment, state_.base, sync_->pseudo_gradient_of(fragment));
+    const double step_s = schedule_.plan().step_s;
+    const std::chrono::duration<double> grace(step_s > 0.0 ? 5.0 * kJitterS + 3.0 * step_s : 1.0);
+    const Result<bool> is_overlapped = overlap_->take(fragment, grace);
+    if (!is_overlapped) return is_overlapped.error();
+    const std::size_t first =
+        *is_overlapped ? fragment.count : arithmetic_->take_steps(fragment, state_.base, sync_->pseudo_gradient_of(fragment));
     answer = first != fragment.count ? heal(fragment, first) : adaptive::Done{};
     health_.end_round(effect.fragment);
     return {};
 }
 
 Status AdaptiveTrainer::carry_out(const adaptive::Merge &effect, Answer &answer) {
-    if (heals_queued_flaw(answer)) return {};
+    using Corrected = OverlappedSync::Corrected;
+    if (const auto flawed = overlap_->take_flaw()) {
+        answer = heal(layout_.fragments[*flawed], kAllFinite);  // its average has reported it
+        return {};
+    }
     answer = adaptive::Done{};
     for (const Fragment &fragment : layout_.fragments) {
         if (!effect.behind[index_of(fragment)]) continue;
+        const Result<Corrected> corrected = overlap_->correct(fragment);
+        if (!corrected) return corrected.error();
+        if (*corrected == Corrected::written) written_.insert(fragment.first);
+        if (*corrected != Corrected::not_ready) continue;
         // The outer step of a lone member needs no correction, and a correction of zero would round the parameters.
         const float *const base = state_.base + fragment.first;
-        if (place_.host() && !queues() && std::equal(base, base + fragment.count, state_.parameters + fragment.first)) continue;
+        if (place_.host() && std::equal(base, base + fragment.count, state_.parameters + fragment.first)) continue;
         written_.insert(fragment.first);
         const std::size_t first = arithmetic_->rebase(fragment, state_.base, state_.parameters);
         if (first == fragment.count) continue;
@@ -212,9 +234,7 @@ Status AdaptiveTrainer::carry_out(const adaptive::Thaw &, Answer &answer) {
 }
 
 Status AdaptiveTrainer::carry_out(const adaptive::ShowModel &effect, Answer &answer) {
-    if (device_pace_) PCCL_TRY(stop_queueing());
     adaptive::Done done;
-    if (heals_queued_flaw(answer)) done.reset.set();
     for (const Fragment &fragment : layout_.fragments) {
         float *const own = state_.base + fragment.first;
         if (!effect.unsent[index_of(fragment)] || arithmetic_->subtract(fragment, state_.base, own) != fragment.count) {
@@ -243,6 +263,7 @@ Status AdaptiveTrainer::carry_out(const adaptive::Reset &effect, Answer &) {
 }
 
 void AdaptiveTrainer::reset(const Fragment &fragment) {
+    settle_base();
     publish(fragment);
     arithmetic_->load(fragment, state_.base);
 }
@@ -266,6 +287,7 @@ Status AdaptiveTrainer::carry_out(const adaptive::SkipTo &effect, Answer &) {
 
 Status AdaptiveTrainer::carry_out(const adaptive::Admit &effect, Answer &answer) {
     const Stopwatch blocked(collectives_->clock(), status_.blocked_s);
+    overlap_->drop_correction();
     shared_plan_ = schedule_.plan();
     const bool is_alone = membership_->world() == 1;
     // A program with epochs needs the whole model only at their ends.

@@ -218,6 +218,7 @@ Status AdaptiveTrainer::keep_epoch_model() {
 Status AdaptiveTrainer::show_epoch_model() {
     EpochModel model = std::move(epoch_models_.front());
     epoch_models_.pop_front();
+    settle_base();
     PCCL_TRY(arithmetic_->wait());
     PCCL_TRY(copy_values(state_.base, model.values.data(), state_.size * sizeof(float), place_.host()));
     for (const Fragment &fragment : layout_.fragments) {

@@ -12,6 +12,7 @@ namespace pccl::train {
 /// One announcement begins a sync.
 Status AdaptiveTrainer::open() {
     PCCL_TRY(OuterTrainer::open());
+    overlap_.emplace(owner_of_syncs(), *sync_);
     track_attendance({.quorum = 1, .grace = std::chrono::seconds(1), .tend = [this] { tick(); }, .relays = true});
     return {};
 }
@@ -68,15 +69,24 @@ Attendance::Presence AdaptiveTrainer::own_presence() {
     return work == adaptive::Work::merge || participation_.is_late() ? Presence::called : Presence::stepping;
 }
 
+/// A program in C names its stream once, in the configuration.
 Status AdaptiveTrainer::advance(bool end_round) {
-    using adaptive::Work;
     const bool is_due = end_round || is_known_due();
-    if (is_due && !parameters_.front().place.host()) PCCL_TRY(device::wait_for(parameters_.front().data, config_.stream));
+    if (config_.stream && is_due) queue_on(config_.stream, std::nullopt);
+    Status outcome = advance_schedule(end_round, is_due);
+    if (config_.stream) arithmetic_->queue_on(nullptr);
+    return outcome;
+}
+
+Status AdaptiveTrainer::advance_schedule(bool end_round, bool is_due) {
+    using adaptive::Work;
+    const bool is_queued = is_due && arithmetic_->queued_on() != nullptr;
+    if (is_due && !is_queued && !parameters_.front().place.host())
+        PCCL_TRY(device::wait_for(parameters_.front().data, config_.stream));
     const Clock::Time start = now();
     if (epochs_ && epochs_->accumulation()) end_divided_step();
     const double samples = epochs_ ? static_cast<double>(std::max<std::uint64_t>(1, epochs_->step(steps_made_))) : 1.0;
     const double blocked_s = status_.blocked_s, weight = weight_given_ ? std::exchange(weight_, 0.0) : samples;
-    const bool is_queued = is_due && queues();
     is_queued ? begin_queued_step() : pace_.step_begins(start, is_due);
     last_weight_ = weight;
     set_clock(clock() + 1);
@@ -168,21 +178,24 @@ Status AdaptiveTrainer::conclude() {
 }
 
 void AdaptiveTrainer::abandon() {
+    attendance_->end();
+    settle_state();
     OuterTrainer::abandon();
     leave_schedule();
 }
 
 void AdaptiveTrainer::leave_schedule() {
-    if (device_pace_) static_cast<void>(stop_queueing());  // the next wait reports an error
-    if (device_pace_) arithmetic_->queued_flaw() = SIZE_MAX;
+    static_cast<void>(overlap_->end());
+    static_cast<void>(overlap_->take_flaw());
+    overlap_->drop_correction();
+    static_cast<void>(arithmetic_->wait());    // the next wait reports an error
     static_cast<void>(run(adaptive::Left{}));  // it only reports
     if (epochs_) epochs_->leave();
     pace_ = {};
     shared_plan_ = logged_plan_ = {};
     verdict_ = {};
     rest_.reset();
-    sent_bytes_ = 0;
-    values_ = Values::written;
+    costs_ = {};
     attachment_.clear();
     unseen_attachment_.clear();
     epoch_models_.clear();
@@ -235,7 +248,8 @@ Status AdaptiveTrainer::restart_schedule(const SyncResult &result, Held /*held*/
 }
 
 Status AdaptiveTrainer::regrow(const std::function<Status(OuterState &, Growth &)> &grow) {
-    PCCL_TRY(stop_queueing());
+    overlap_->drop_correction();
+    PCCL_TRY(arithmetic_->wait());
     PCCL_TRY(OuterTrainer::regrow(grow));
     epoch_models_.clear();
     return run(adaptive::Thawed{});
@@ -243,8 +257,9 @@ Status AdaptiveTrainer::regrow(const std::function<Status(OuterState &, Growth &
 
 /// The part "left" has the base. Without it, the base is the outer parameters.
 Status AdaptiveTrainer::keep(OwnState &own) {
+    settle_base();
     PCCL_TRY(arithmetic_->wait());
-    if (schedule_.is_behind() || values_ == Values::withdrawn) own.refer_to("left", state_.base, state_.size * sizeof(float));
+    if (schedule_.is_behind()) own.refer_to("left", state_.base, state_.size * sizeof(float));
     const adaptive::StepsByFragment unsent = schedule_.steps_to_resume();
     own.put("unsent", &unsent);
     return {};

@@ -1,12 +1,13 @@
 // Carries out the effects of an AdaptiveSchedule, for AutoDiLoCo. docs/internals/auto-diloco.md is the overview.
 //
 // The program's thread and the attendance's thread feed the schedule, and exclude each other (attendance.h). The averager's
-// thread writes only `verdict_`, `erased_` and `has_arrived_`.
+// thread writes only `verdict_`, `erased_`, `has_arrived_`, and what overlapped_sync.h names.
 #pragma once
 
 #include <atomic>
 
 #include "train/adaptive/erased_steps.h"
+#include "train/adaptive/overlapped_sync.h"
 #include "train/adaptive/pace.h"
 #include "train/adaptive/rest.h"
 #include "train/adaptive/sync_report.h"
@@ -26,7 +27,7 @@ public:
     bool is_due() override { return participation_.answer(own_presence() >= Presence::called); }
     std::string take_attachment() override { return std::exchange(attachment_, {}); }
     void add_cost(double seconds) override { pace_.add_cost(seconds); }
-    bool queue_on(void *stream) override;
+    Queueing queue_on(void *stream, std::optional<std::span<std::byte>> buffer) override;
 
 private:
     /// The input with which an effect answers the schedule. It is empty for an effect without an answer.
@@ -36,6 +37,7 @@ private:
     Status open() override;
     Status check_end_of_round() const override { return {}; }
     Status advance(bool end_round) override;
+    Status advance_schedule(bool end_round, bool is_due);
     Status show_model(const std::string &attachment) override;
     Status serve_newcomers() override;
     Status conclude() override;
@@ -138,20 +140,19 @@ private:
     void reset(const Fragment &fragment);
     adaptive::Done heal(const Fragment &found, std::size_t element);
 
-    // These functions queue a step's work on a GPU without waiting for it. They are defined in adaptive_queueing.cc.
-    bool queues() const { return arithmetic_->access() != nullptr && arithmetic_->access()->queues(); }
+    // These functions let the program train during the arithmetic of a sync. They are defined in adaptive_overlap.cc.
     void begin_queued_step();
     void end_queued_step(std::optional<double> blocked_s);
-    std::chrono::duration<double> device_grace() const;
-    std::function<void(Contribution &)> wait_for_values(const Fragment &fragment);
-    adaptive::Applied::Undone await_merges();
-    bool heals_queued_flaw(Answer &answer);
+    void settle_state() override;
+    /// As settle_state(), and then makes the base that of the program's present parameters.
+    void settle_base();
+    void stop() override;
 
     adaptive::AdaptiveSchedule schedule_;
     /// The timing of the program's steps. It is mutable because a call that only reads can also wait for an outer step.
     mutable Pace pace_;
-    /// The timing of the steps on the GPU. It is null until the first step whose work is queued there.
-    std::shared_ptr<DevicePace> device_pace_;
+    /// The timing of the steps on the GPU. A thread of the driver shares it.
+    const std::shared_ptr<DevicePace> device_pace_ = std::make_shared<DevicePace>();
     /// No work is queued on the GPU until the program has made this many steps, because the GPU has been late.
     std::uint64_t queues_from_ = 0;
     /// The copy of the plan that a synchronization of the shared state sends or receives as a tensor.
@@ -196,15 +197,18 @@ private:
 
     // The following fields describe the last fragment sync.
     std::atomic<bool> has_arrived_{false};
-    enum class Values : std::uint8_t { written, queued, withdrawn };
-    /// Whether the GPU has written this peer's contribution, still has that work queued, or was too late for it.
-    std::atomic<Values> values_{Values::written};
+    /// It exists after open().
+    std::optional<OverlappedSync> overlap_;
     /// Whether newcomers were fetching the state from this peer when it launched the sync.
     bool had_followers_ = false;
     SyncVerdict verdict_;
     ErasedSteps erased_;
     double average_s_ = 0.0;
-    std::uint64_t sent_bytes_ = 0;
+    struct Costs {
+        std::uint64_t sent_bytes = 0;
+        double arithmetic_s = 0.0;
+    };
+    Costs costs_;
     /// The outcome of the sync's outer step. That step can fail in the background; the call that follows the verdict then fails.
     Status applied_;
 };

@@ -9,6 +9,7 @@
 #include <array>
 #include <cmath>
 #include <span>
+#include <utility>
 #include <vector>
 
 #include "op/span.h"
@@ -48,11 +49,11 @@ public:
     }
 
     /// Adds this peer's erased steps to `base`, the fragment's base values, so that a later sync sends them again. A large step
-    /// stays sent, because other peers' steps have cancelled it. Returns whether it kept any step.
-    bool keep(const StoredAverage &average, float *base) const {
+    /// stays sent, because other peers' steps have cancelled it. Returns whether this or an earlier call
+    /// has kept any step.
+    bool keep(const StoredAverage &average, float *base) {
         std::array<float, kAdaptiveBlock> scratch{};
-        bool has_kept = false;
-        for (const op::Span part : parts_) {
+        for (const op::Span part : std::exchange(parts_, {})) {
             const auto [first, count] = block_of(part.begin);
             const float *const values = average.read(first, count, scratch.data());
             const std::span<const float> own = sent_.subspan(first, count);
@@ -62,10 +63,10 @@ public:
             for (std::size_t i = part.begin - first; i < part.begin - first + part.count; ++i) {
                 if (values[i] != 0.0F || own[i] == 0.0F || !(std::abs(own[i]) < limit)) continue;
                 base[first + i] += own[i] / weight_;
-                has_kept = true;
+                has_kept_ = true;
             }
         }
-        return has_kept;
+        return has_kept_;
     }
 
 private:
@@ -81,6 +82,7 @@ private:
 
     std::span<const float> sent_;
     float weight_ = 1.0F;
+    bool has_kept_ = false;
     /// The ranges of the average that are mostly zero. No range crosses the end of a quantization block.
     std::vector<op::Span> parts_;
 };

@@ -16,6 +16,7 @@ enum SyncWord {
     kSyncStep,
     kStepsPerSecond,
     kSyncCost,
+    kArithmetic,
     kServes,
     kRequest,
     kRequestStep,
@@ -35,6 +36,7 @@ std::vector<std::uint64_t> SyncReport::words(std::uint64_t self, bool counts) co
     out[kSyncStep] = step;
     out[kStepsPerSecond] = step_s > 0.0 && !is_late && counts && !is_doubted ? std::bit_cast<std::uint64_t>(1.0 / step_s) : 0;
     out[kSyncCost] = counts && !is_doubted ? std::bit_cast<std::uint64_t>(cost) : 0;
+    out[kArithmetic] = std::bit_cast<std::uint64_t>(arithmetic_s);
     out[kServes] = !serves ? 0 : follower_bytes_per_s > 0.0 ? ~std::bit_cast<std::uint64_t>(follower_bytes_per_s) : 1;
     out[kRequest] = static_cast<std::uint64_t>(request);
     out[kRequestStep] = ~request_step;
@@ -77,6 +79,7 @@ Status SyncReport::decide(Collectives &collectives, const Average &average, Sync
                            .step_s = all[kStepsPerSecond] != 0 ? 1.0 / std::bit_cast<double>(all[kStepsPerSecond]) : 0.0,
                            .average_s = average.average_s,
                            .cost = std::bit_cast<double>(all[kSyncCost]),
+                           .arithmetic_s = std::bit_cast<double>(all[kArithmetic]),
                            .serves = all[kServes] != 0,
                            .follower_bytes_per_s = all[kServes] > 1 ? std::bit_cast<double>(~all[kServes]) : 0.0,
                            .elements = elements,

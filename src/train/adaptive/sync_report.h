@@ -34,6 +34,8 @@ struct SyncReport {
     double step_s = 0.0;
     /// The time that this member's program has lost to the arithmetic of a sync, in its own steps.
     double cost = 0.0;
+    /// The time that this member has spent in the background before and after its last average.
+    double arithmetic_s = 0.0;
     /// Whether the sync is made in the background, because the program is late.
     bool is_late = false;
     /// Whether newcomers are fetching the state from this member.

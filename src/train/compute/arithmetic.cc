@@ -4,7 +4,8 @@
 #include <algorithm>
 #include <array>
 
-#include "base/resources.h"
+#include "device/copy.h"
+#include "kernel/copy.h"
 #include "train/compute/device_arithmetic.h"
 #include "train/compute/squares.h"
 #include "train/simd/steps.h"
@@ -15,16 +16,20 @@ namespace pccl::train {
 namespace {
 
 constexpr std::size_t kBlock = 4096;  // elements that fit in the first-level cache between two passes
-constexpr std::size_t kTask = std::size_t{1} << 16U, kPerThread = 4 * kTask;  // elements
 
 class HostArithmetic final : public Arithmetic {
 public:
-    HostArithmetic(const std::vector<Parameter> &parameters, void *stream) : access_(parameters, stream) {}
+    HostArithmetic(const std::vector<Parameter> &parameters, void *stream)
+        : Arithmetic(parameters, stream), access_(parameters, stream) {}
 
     void load(const Fragment &fragment, float *state) override {
-        access_.visit(fragment, Access::read, [&](const Range &range) {
-            train::load(range.parameter.type, range.elements, state + range.flat, range.count);
-            return true;
+        const bool past_cache = kernel::exceeds_cache(fragment.count * sizeof(float));
+        access_.visit_in_parallel(fragment, Access::read, [&](const Range &range) {
+            if (past_cache && range.parameter.type == pcclFloat)
+                kernel::copy_past_cache(state + range.flat, range.elements, range.count * sizeof(float));
+            else
+                train::load(range.parameter.type, range.elements, state + range.flat, range.count);
+            return range.count;
         });
     }
     void store(const Fragment &fragment, const float *state) override {
@@ -65,10 +70,7 @@ public:
         return overflow;
     }
     std::uint64_t digest(const OuterState &state, const Counters &counters) override { return state.digest(counters); }
-    Status wait() override {
-        access_.settle();
-        return access_.status();
-    }
+    Status wait_for_own_work() override { return access_.status(); }
     ParameterAccess *access() override { return &access_; }
 
 private:
@@ -82,37 +84,6 @@ private:
             }
             return true;
         });
-    }
-
-    /// `body` returns its range's first element that is not finite, or the count. Returns the first one of the fragment.
-    template <class Body> std::size_t each_in_parallel(const Fragment &fragment, Access how, Body body) {
-        const auto first_in = [body](const std::vector<Range> &ranges) {
-            std::vector<Range> tasks;
-            for (const Range &range : ranges) {
-                const std::size_t size = parameter_bytes(range.parameter.type);
-                for (std::size_t i = 0; i < range.count; i += kTask)
-                    tasks.push_back({range.parameter, range.flat + i, std::min(kTask, range.count - i),
-                                     static_cast<std::byte *>(range.elements) + i * size});
-            }
-            const std::size_t threads =
-                std::max<std::size_t>(1, (tasks.back().flat + tasks.back().count - tasks.front().flat) / kPerThread);
-            std::vector<std::size_t> firsts(tasks.size());
-            for_each_in_parallel(tasks.size(), tasks.size() / threads, [&](std::size_t i) {
-                const std::size_t first = body(tasks[i]);
-                firsts[i] = first == tasks[i].count ? SIZE_MAX : tasks[i].flat + first;
-            });
-            return std::ranges::min(firsts);
-        };
-        std::size_t found = SIZE_MAX;
-        if (access_.queues()) {
-            access_.queue_visit(fragment, how, [first_in, &flaw = queued_flaw()](const std::vector<Range> &ranges) {
-                std::size_t none = SIZE_MAX;
-                return flaw.compare_exchange_strong(none, first_in(ranges));
-            });
-        } else {
-            access_.visit_batches(fragment, how, [&](const auto &ranges) { return (found = first_in(ranges)) == SIZE_MAX; });
-        }
-        return found == SIZE_MAX ? fragment.count : found - fragment.first;
     }
 
     ParameterAccess access_;
@@ -153,19 +124,29 @@ void HostArithmetic::mix(const Fragment &fragment, const float *state, float own
 }
 
 std::size_t HostArithmetic::take_steps(const Fragment &fragment, float *base, float *out) {
-    return each_in_parallel(fragment, Access::read, [base, out, first = fragment.first](const Range &range) {
+    return access_.visit_in_parallel(fragment, Access::read, [base, out, first = fragment.first](const Range &range) {
         return train::take_steps(range.parameter.type, range.elements, base + range.flat, out + (range.flat - first),
                                  range.count);
     });
 }
 
 std::size_t HostArithmetic::rebase(const Fragment &fragment, float *base, const float *state) {
-    return each_in_parallel(fragment, Access::update, [base, state](const Range &range) {
+    return access_.visit_in_parallel(fragment, Access::update, [base, state](const Range &range) {
         return train::rebase(range.parameter.type, range.elements, base + range.flat, state + range.flat, range.count);
     });
 }
 
 }  // namespace
+
+Status Arithmetic::wait() {
+    if (queued_on_) PCCL_TRY(device::wait_for(parameters_.front().data, queued_on_));
+    return wait_for_own_work();
+}
+
+void Arithmetic::queue_on(void *stream) {
+    queued_on_ = stream;
+    if (access()) access()->use_stream(this->stream());
+}
 
 std::size_t Arithmetic::take_steps(const Fragment &fragment, float *base, float *out) {
     const std::size_t first = subtract(fragment, base, out);

@@ -6,7 +6,6 @@
 // call wait() before values leave this peer. One thread at a time.
 #pragma once
 
-#include <atomic>
 #include <cstddef>
 #include <cstdint>
 #include <memory>
@@ -24,6 +23,8 @@ namespace pccl::train {
 
 class Arithmetic {
 public:
+    /// `stream` is the stream on which the program uses the parameters, or null.
+    Arithmetic(const std::vector<Parameter> &parameters, void *stream) : parameters_(parameters), stream_(stream) {}
     virtual ~Arithmetic() = default;
 
     // Between the parameters and the flat state. `state` and the other pointers are element 0 of a flat buffer.
@@ -69,20 +70,26 @@ public:
     /// OuterState::digest()
     virtual std::uint64_t digest(const OuterState &state, const Counters &counters) = 0;
 
-    /// Waits for all work. Returns the first error of a device.
-    virtual Status wait() = 0;
+    /// Waits for all work, including that on the stream of queue_on(). Returns the first error of a device.
+    Status wait();
+    /// As wait(), without the work on the program's stream.
+    virtual Status wait_for_own_work() = 0;
 
-    // While access() queues, take_steps() and rebase() return at once, as if all were finite.
-
+    /// Until a call with null, the program has not waited for its GPU, and uses the parameters on this stream.
+    void queue_on(void *stream);
+    void *queued_on() const { return queued_on_; }
     /// Null if the state is on a device.
     virtual ParameterAccess *access() { return nullptr; }
-    /// As wait(), without the work that access() has queued.
-    Status wait_for_own_work() { return access() != nullptr ? access()->status() : wait(); }
-    /// An element of the flat state that queued work has found not finite, or SIZE_MAX. The caller resets it. Any thread.
-    std::atomic<std::size_t> &queued_flaw() { return queued_flaw_; }
+
+protected:
+    /// Returns the stream for which a use of the parameters must wait, or null.
+    void *stream() const { return queued_on_ ? queued_on_ : stream_; }
+
+    const std::vector<Parameter> &parameters_;
 
 private:
-    std::atomic<std::size_t> queued_flaw_{SIZE_MAX};
+    void *const stream_;
+    void *queued_on_ = nullptr;
 };
 
 /// The arithmetic for an outer state on `device`, or in host memory. `parameters` must outlive it; it may be empty if only flat

@@ -23,7 +23,7 @@ op::Type type_of(const Parameter &p) { return static_cast<op::Type>(p.type); }
 class DeviceArithmetic final : public Arithmetic {
 public:
     DeviceArithmetic(int device, std::unique_ptr<device::Queue> queue, const std::vector<Parameter> &parameters, void *stream)
-        : device_(device), parameters_(parameters), stream_(stream), queue_(std::move(queue)) {}
+        : Arithmetic(parameters, stream), device_(device), queue_(std::move(queue)) {}
 
     void load(const Fragment &fragment, float *state) override {
         each_segment(fragment, OuterCall::Op::load,
@@ -78,7 +78,7 @@ public:
     std::size_t step(const OuterRule &rule, float *p, float *v, const float *g, const StepFactors &factors, std::size_t count,
                      double &squares) override;
     std::uint64_t digest(const OuterState &state, const Counters &counters) override;
-    Status wait() override {
+    Status wait_for_own_work() override {
         if (Status done = queue_->drain(); !done && status_) status_ = std::move(done);
         return status_;
     }
@@ -86,7 +86,7 @@ public:
 private:
     /// Queues one call for each parameter of the fragment. `complete` sets the fields that are not those of the parameter.
     template <class Complete> void each_segment(const Fragment &fragment, OuterCall::Op op, Complete complete) {
-        if (stream_) queue_->wait_for(stream_);
+        if (stream()) queue_->wait_for(stream());
         for (const Segment &segment : fragment.segments) {
             const Parameter &p = parameters_[segment.parameter];
             OuterCall call{.op = op, .type = type_of(p), .parameters = p.at(segment.first), .count = segment.count};
@@ -99,8 +99,6 @@ private:
     bool make_trial();
 
     const int device_;
-    const std::vector<Parameter> &parameters_;
-    void *const stream_;
     Status status_;
     device::Memory results_;                      ///< pinned: values that the device returns
     std::size_t room_ = 0;                        ///< 64-bit values for which `results_` has room
@@ -111,7 +109,7 @@ private:
 /// Null after an error, which wait() returns.
 std::uint64_t *DeviceArithmetic::results(std::size_t count) {
     if (count > room_) {
-        static_cast<void>(wait());
+        static_cast<void>(wait_for_own_work());
         auto memory = device::driver()->allocate_pinned(count * sizeof(std::uint64_t));
         if (!memory) {
             if (status_) status_ = memory.error();
@@ -129,20 +127,20 @@ std::size_t DeviceArithmetic::first_not_finite_of(const float *x, const float *y
     if (!found) return count;
     queue_->first_not_finite(found, op::Type::f32, x, count);
     if (y) queue_->first_not_finite(found + 1, op::Type::f32, y, count);
-    if (!wait()) return count;
+    if (!wait_for_own_work()) return count;
     return y ? std::min(found[0], found[1]) : found[0];
 }
 
 std::size_t DeviceArithmetic::first_not_finite(const Fragment &fragment) {
     std::uint64_t *const found = results(fragment.segments.size());
     if (!found) return fragment.count;
-    if (stream_) queue_->wait_for(stream_);
+    if (stream()) queue_->wait_for(stream());
     for (std::size_t i = 0; i < fragment.segments.size(); ++i) {
         const Segment &segment = fragment.segments[i];
         const Parameter &p = parameters_[segment.parameter];
         queue_->first_not_finite(found + i, type_of(p), p.at(segment.first), segment.count);
     }
-    if (!wait()) return fragment.count;
+    if (!wait_for_own_work()) return fragment.count;
     for (std::size_t i = 0; i < fragment.segments.size(); ++i) {
         const Segment &segment = fragment.segments[i];
         if (found[i] != segment.count) return segment.flat + found[i] - fragment.first;
@@ -155,7 +153,7 @@ double DeviceArithmetic::squares(const float *x, std::size_t count) {
     auto *const sums = reinterpret_cast<float *>(results(lanes / 2));
     if (!sums || count == 0) return 0.0;
     queue_->outer({.op = OuterCall::Op::squares, .state = sums, .gradient = x, .count = lanes, .summed = count});
-    return wait() ? sum_of_lanes({sums, lanes}) : 0.0;
+    return wait_for_own_work() ? sum_of_lanes({sums, lanes}) : 0.0;
 }
 
 void DeviceArithmetic::gather(const float *x, std::span<const op::Span> spans, std::span<float> out) {
@@ -164,14 +162,14 @@ void DeviceArithmetic::gather(const float *x, std::span<const op::Span> spans, s
     std::size_t at = 0;
     for (const op::Span span : spans)
         queue_->copy(pinned + std::exchange(at, at + span.count), x + span.begin, span.count * sizeof(float));
-    if (wait()) std::copy_n(pinned, out.size(), out.begin());
+    if (wait_for_own_work()) std::copy_n(pinned, out.size(), out.begin());
 }
 
 float DeviceArithmetic::value(const float *x) {
     std::uint64_t *const word = results(1);
     if (!word) return 0.0F;
     queue_->copy(word, x, sizeof(float));
-    if (!wait()) return 0.0F;
+    if (!wait_for_own_work()) return 0.0F;
     float out = 0.0F;
     std::memcpy(&out, word, sizeof out);
     return out;
@@ -179,10 +177,10 @@ float DeviceArithmetic::value(const float *x) {
 
 void DeviceArithmetic::set_value(float *x, float value) {
     std::uint64_t *const word = results(1);
-    if (!word || !wait()) return;
+    if (!word || !wait_for_own_work()) return;
     std::memcpy(word, &value, sizeof value);
     queue_->copy(x, word, sizeof value);
-    static_cast<void>(wait());  // the word is used again
+    static_cast<void>(wait_for_own_work());  // the word is used again
 }
 
 bool DeviceArithmetic::make_trial() {
@@ -231,7 +229,7 @@ std::uint64_t DeviceArithmetic::digest(const OuterState &state, const Counters &
     if (!sums) return 0;
     queue_->chunk_checksums(sums, state.parameters, bytes);
     if (state.momentum) queue_->chunk_checksums(sums + chunks, state.momentum, bytes);
-    if (!wait()) return 0;
+    if (!wait_for_own_work()) return 0;
     return digest_of(counters, {sums, chunks}, {sums + chunks, state.momentum ? chunks : 0});
 }
 

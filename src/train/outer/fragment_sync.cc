@@ -149,42 +149,59 @@ bool FragmentSync::replaces_residual(const Average &average) const {
     return state_.next_residual && !average.nothing && rounded;
 }
 
-Status FragmentSync::apply(std::size_t index, bool may_publish, std::uint32_t members, OuterStepResult &result) {
+FragmentSync::Stepped FragmentSync::step(std::size_t index, const StepFactors &factors, bool may_publish, std::uint32_t members,
+                                         Arithmetic &arithmetic) {
     const StateSource::Pause pause(source_.get());
     const Fragment &fragment = layout_.fragments[index];
     StoredAverage &average = averages_[index];
     float *p = state_.parameters + fragment.first;
-    double squares = 0.0;
+    Stepped out;
     std::size_t overflow = fragment.count;
-    const StepFactors factors = method_.is_automatic() ? factors_[index] : rule_.factors(state_.counters);
-    if (!sharded_) penalty_ = factors.penalty;
     if (sharded_) {  // the gathered values are the parameters after the step
-        squares = squared_distance(average.expand(), p, fragment.count);
+        out.squares = squared_distance(average.expand(), p, fragment.count);
         std::copy_n(average.expand(), fragment.count, p);
     } else if (place_.host()) {
         const bool streams = may_publish && !are_on_host(parameters_);
-        if (streams) PCCL_TRY(bus_.begin(members));
+        if (streams) out.outcome = bus_.begin(members);
+        if (!out.outcome) return out;
         const auto *const on_host = may_publish && !streams ? &parameters_ : nullptr;
-        overflow = HostStep{rule_, state_, fragment, average, factors, on_host, streams ? &bus_ : nullptr}.make(squares);
-        result.is_published = may_publish && overflow == fragment.count;
+        overflow = HostStep{rule_, state_, fragment, average, factors, on_host, streams ? &bus_ : nullptr}.make(out.squares);
+        out.result.is_published = may_publish && overflow == fragment.count;
     } else {
         float *momentum = state_.momentum ? state_.momentum + fragment.first : nullptr;
-        overflow = arithmetic_.step(rule_, p, momentum, average.expand(), factors, fragment.count, squares);
-        if (source_) PCCL_TRY(arithmetic_.wait());
+        overflow = arithmetic.step(rule_, p, momentum, average.expand(), factors, fragment.count, out.squares);
+        if (source_ || &arithmetic != &arithmetic_) out.outcome = arithmetic.wait_for_own_work();
+        if (!out.outcome) return out;
     }
     if (overflow != fragment.count) {
         if (source_) source_->dropped(index);
-        result.overflow = overflow;
-        return {};
+        out.result.overflow = overflow;
+        return out;
     }
     // A follower repeats this step, and would not get the same bits.
     if (method_.schedule == Schedule::adaptive && members == 1 && place_.host() && !has_followers())
         drop_rounding(state_, fragment);
     if (source_) source_->applied(index, average, factors);
-    if (method_.outer_step == OuterStep::penalized) rule_.moved(state_.counters, squares);
+    out.result.is_made = true;
+    return out;
+}
+
+bool FragmentSync::step_ahead(std::size_t index, const Average &average) {
+    ahead_ = step(index, average.factors.value_or(StepFactors{}), false, average.world, *averaging_);
+    state_.take_survey();  // otherwise the next digest would read the whole state on the program's thread
+    return ahead_->result.is_made;
+}
+
+Status FragmentSync::apply(std::size_t index, bool may_publish, std::uint32_t members, OuterStepResult &result) {
+    const StepFactors factors = method_.is_automatic() ? factors_[index] : rule_.factors(state_.counters);
+    if (!sharded_) penalty_ = factors.penalty;
+    const Stepped stepped =
+        ahead_ ? *std::exchange(ahead_, std::nullopt) : step(index, factors, may_publish, members, arithmetic_);
+    result = stepped.result;
+    if (!result.is_made) return stepped.outcome;
+    if (method_.outer_step == OuterStep::penalized) rule_.moved(state_.counters, stepped.squares);
     if (method_.is_automatic()) AutoRule::applied(state_.counters, index, factors);
     ++state_.counters.run.outer_steps;
-    result.is_made = true;
     return bus_.drain();
 }
 
@@ -210,6 +227,7 @@ void FragmentSync::regrow(const Growth &growth) {
 void FragmentSync::abandon() {
     for (; has_pending(); pending_.pop_front())
         static_cast<void>(averager_->wait());
+    ahead_.reset();
     source_.reset();
     if (sharded_) sharded_->forget();
     averager_->renew();

@@ -63,6 +63,9 @@ public:
     /// Makes the outer step with the collected average of fragment `index`. With `may_publish`, it may also write the program's
     /// parameters.
     Status apply(std::size_t index, bool may_publish, std::uint32_t members, OuterStepResult &result);
+    /// Makes the arithmetic of the next apply() now, on the averager's thread, with "auto" only. Nobody may use the outer state
+    /// meanwhile, and its counters lack the step until apply(). Returns whether the step has changed the state.
+    bool step_ahead(std::size_t index, const Average &average);
     /// Returns the staleness penalty by which the last outer step has divided its average (StepFactors::penalty).
     double penalty() const { return penalty_; }
 
@@ -93,6 +96,15 @@ public:
     std::vector<NormHistory> &norms() { return norms_; }
 
 private:
+    /// The result of the arithmetic of an outer step.
+    struct Stepped {
+        Status outcome;
+        OuterStepResult result;
+        /// The squared distance by which the outer parameters have moved, if the rule measures that.
+        double squares = 0.0;
+    };
+
+    Stepped step(std::size_t index, const StepFactors &factors, bool may_publish, std::uint32_t members, Arithmetic &arithmetic);
     void add_buffers(std::size_t index, Contribution &c, std::uint32_t members);
     bool is_optimistic() const;
 
@@ -116,6 +128,8 @@ private:
     /// The number of members at the launch of the last average.
     std::uint32_t launched_members_ = 0;
     double penalty_ = 0.0;
+    /// The result of step_ahead(), until apply() takes it.
+    std::optional<Stepped> ahead_;
     DeviceBus bus_{parameters_, config_.stream};
     /// Streams `difference_` from the GPU, if a parameter is there.
     std::optional<StreamedDifference> streamed_;

@@ -10,11 +10,13 @@ Status OuterTrainer::open() {
     PCCL_TRY(Trainer::open());
     auto averaging = make_arithmetic(place_, parameters_, nullptr);
     if (!averaging) return averaging.error();
-    sync_ = std::make_unique<FragmentSync>(
-        FragmentSync::Owner{config_, *collectives_, parameters_, layout_, state_, *arithmetic_, interrupted_, place_},
-        std::move(*averaging));
+    sync_ = std::make_unique<FragmentSync>(owner_of_syncs(), std::move(*averaging));
     health_ = StateHealth(fragments_of(config_));
     return {};
+}
+
+FragmentSync::Owner OuterTrainer::owner_of_syncs() {
+    return {config_, *collectives_, parameters_, layout_, state_, *arithmetic_, interrupted_, place_};
 }
 
 void OuterTrainer::end_threads() {

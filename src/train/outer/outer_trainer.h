@@ -73,6 +73,7 @@ protected:
     Status open() override;
     void abandon() override;
     void stop() override;
+    FragmentSync::Owner owner_of_syncs();
     /// A subclass must call this in its destructor, because the threads use its members.
     void end_threads();
     /// `shared`: the counters as all members have them.

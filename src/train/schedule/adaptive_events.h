@@ -152,8 +152,8 @@ struct Applied {
     double average_s = 0.0;
     /// Whether quantization has erased small steps of this peer, which are now unsent again.
     bool has_erased = false;
-    /// The work that was withdrawn because the program's device was late: earlier merges, or this sync's TakeSteps too.
-    enum class Undone : std::uint8_t { nothing, merges, steps } undone = Undone::nothing;
+    /// Whether the program's GPU was too late for the average, so that the steps of the launch are still unsent.
+    bool was_late = false;
     /// The sum of the weights of all contributions, or 0 if no outer step was made.
     double weight = 0.0;
 };

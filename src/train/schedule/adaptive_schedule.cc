@@ -166,8 +166,7 @@ void AdaptiveSchedule::on(const Applied &in) {
     arrived_at_ = sync_.launched_at + duration_of(in.average_s);
     average_s_ = in.average_s;
     behind_.set(sync_.fragment);
-    if (in.undone != Applied::Undone::nothing) behind_ = all_fragments();
-    if (Steps &unsent = unsent_.at(sync_.fragment); in.undone == Applied::Undone::steps) {
+    if (Steps &unsent = unsent_.at(sync_.fragment); in.was_late) {
         unsent = {unsent.count + sync_.sent.count, unsent.weight + sync_.sent.weight};
         sync_.sent = {};
     }

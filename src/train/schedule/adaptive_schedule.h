@@ -30,6 +30,7 @@ public:
     void step(const Facts &facts, const Input &input, Effects &effects);
 
     Stage stage() const { return stage_; }
+    bool is_in_call() const { return call_ != Call::none; }
     const Plan &plan() const { return plan_; }
     /// Returns the work that the trainer must do in the program's next step.
     Work next_work(const Facts &facts) const;

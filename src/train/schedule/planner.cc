@@ -13,14 +13,12 @@ namespace {
 
 constexpr double kLongestInterval = 1U << 20U;
 constexpr double kUsualRun = 20'000.0;  // for a run whose length is not known; a longer one tolerates no staler parameters
-constexpr double kMostBlocked = 0.035, kMostBlockedInShortRun = 0.15;  // of a program's time
-constexpr double kFewSyncs = 80.0;                                     // in a run
-constexpr double kFetchGapS = 0.25;                                    // in which a newcomer sees an average, and fetches it
-constexpr double kLeastLinkS = 0.15;                                   // of an average; a busy processor can explain less
-constexpr double kTolerated = 1.05;                                    // slowdown by a member
-constexpr double kNegligible = 0.01;                                   // of a run's time
-constexpr double kMostStaleness = 2.8;                                 // times the run's time
-constexpr double kMostStretch = 1.9;  // from 2 on, a direction that each member solves within a round would diverge
+constexpr double kFetchGapS = 0.25;     // in which a newcomer sees an average, and fetches it
+constexpr double kLeastLinkS = 0.15;    // of an average; a busy processor can explain less
+constexpr double kTolerated = 1.05;     // slowdown by a member
+constexpr double kNegligible = 0.01;    // of a run's time
+constexpr double kMostStaleness = 2.8;  // times the run's time
+constexpr double kMostStretch = 1.9;    // from 2 on, a direction that each member solves within a round would diverge
 constexpr std::size_t kLeastQuantized = 1024;
 constexpr std::size_t kMostWithEightBits = 1U << 16U;              // more would send many bytes for less than a percent
 constexpr std::uint64_t kMostInCoarseRing = 8, kMostLinked = 256;  // members
@@ -44,18 +42,16 @@ double balanced_interval(const Plan &plan) {
         std::max({1.0, std::min(std::sqrt(plan.cost * length / 32.0), 200.0 * plan.cost), std::min(length / 500.0, 3.0)}));
 }
 
-/// The longest interval at which that sum is at most kNegligible larger. A lone member sends nothing.
+/// The longest interval at which that sum is at most kNegligible larger. A lone member has no stale parameters, so only its cost
+/// counts.
 double thrifty_interval(const Plan &plan) {
     const double balanced = balanced_interval(plan), slope = 32.0 / std::min(length_of(plan), kUsualRun);
-    if (plan.members < 2 || plan.elements <= kMostWithEightBits) return balanced;
+    if (plan.members < 2)
+        return std::max(balanced, std::floor(std::max(0.0, plan.cost - steps_in(plan, kJitterS)) / kNegligible));
+    if (plan.elements <= kMostWithEightBits) return balanced;
     const double loss = plan.cost / balanced + slope * balanced + kNegligible;
     return std::max(balanced,
                     std::floor((loss + std::sqrt(std::max(0.0, loss * loss - 4.0 * slope * plan.cost))) / (2.0 * slope)));
-}
-
-double unblocking_interval(const Plan &plan) {
-    const double cost = std::max(0.0, plan.cost - steps_in(plan, kJitterS)), usual = cost / kMostBlocked;
-    return std::ceil(plan.members < 2 ? usual : std::clamp(length_of(plan) / kFewSyncs, cost / kMostBlockedInShortRun, usual));
 }
 
 /// The bytes for each step. It keeps a reserve for the full sync at the end.
@@ -82,8 +78,7 @@ void choose_interval(Plan &plan) {
     const double early = 1.0 + std::floor(real(plan.step) / 8.0), thrifty = thrifty_interval(plan);
     const double serving = serves(plan) ? std::ceil(std::min(real(plan.served_steps) / 3.0, length_of(plan) / 1000.0)) : 0.0;
     const std::array needs{std::pair(std::min(early, thrifty), early < thrifty ? Reason::start : Reason::length),
-                           std::pair(unblocking_interval(plan), Reason::arithmetic),
-                           std::pair(std::ceil(steps_in(plan, plan.average_s)), Reason::links),
+                           std::pair(std::ceil(steps_in(plan, plan.average_s + plan.arithmetic_s)), Reason::links),
                            std::pair(serving, Reason::newcomer)};
     auto [steps, reason] = std::ranges::max(needs, {}, &std::pair<double, Reason>::first);
     // One wrong measurement, or steps that take no time, must not put off the next sync for long.
@@ -100,8 +95,9 @@ void choose_interval(Plan &plan) {
 double time_of(const Plan &plan, double machines) {
     const double root = std::sqrt(std::max(machines, 1.0)), speedup = root * std::sqrt(root);
     const double average = steps_in(plan, plan.average_s), length = length_of(plan);
-    const double interval = std::max({balanced_interval(plan), unblocking_interval(plan), average, budget_interval(plan)});
-    const double staleness = (32.0 * interval + 23.0 * average) / std::min(length, kUsualRun);
+    const double overlap = average + steps_in(plan, plan.arithmetic_s);
+    const double interval = std::max({balanced_interval(plan), overlap, budget_interval(plan)});
+    const double staleness = (32.0 * interval + 23.0 * overlap) / std::min(length, kUsualRun);
     const double blocking = (kSyncsPerRound + 1) / length + plan.blocking_syncs / std::max(plan.counted_steps, 100.0);
     return (1.0 + std::min(speedup, kMostStaleness) * staleness) / (1.0 + staleness) * (1.0 + blocking * average) / speedup;
 }
@@ -219,6 +215,7 @@ Plan Plan::after(const SyncMeasures &measures) const {
     // Two slow averages in a row are no stall, and a mean that follows slowly would need many more.
     next.average_s = std::max(smoothed(average_s, measures.average_s), 0.7 * std::min(last_average_s, measures.average_s));
     next.last_average_s = measures.average_s;
+    next.arithmetic_s = smoothed(arithmetic_s, measures.arithmetic_s);
     next.cost = smoothed(cost, measures.cost);
     next.taken_steps = smoothed(taken_steps, real(taken));
     next.served_steps = measures.serves ? served_steps + std::max<std::uint64_t>(taken, 1) : 0;
@@ -245,7 +242,7 @@ Plan Plan::after(const SyncMeasures &measures) const {
 double Plan::round() const { return kSyncsPerRound * std::max(taken_steps, 1.0); }
 
 /// The programs end their steps at different moments, so an average begins about half a step late.
-double Plan::overlap() const { return std::ceil(steps_in(*this, average_s) + 0.5); }
+double Plan::overlap() const { return std::ceil(steps_in(*this, average_s + arithmetic_s) + 0.5); }
 
 /// A ring rounds at every hop.
 std::uint32_t Plan::bits_for(std::size_t count, std::uint64_t peers) const {
@@ -358,7 +355,6 @@ std::string Plan::reason_text() const {
     switch (reason) {
     case Reason::start: text = "the run has just begun"; break;
     case Reason::length: text = run_steps != 0 ? "they suit the run's length" : "they suit a long run"; break;
-    case Reason::arithmetic: text = "shorter rounds would block the programs"; break;
     case Reason::links: text = "the links allow no shorter rounds"; break;
     case Reason::newcomer: text = "a newcomer fetches the model between the averages"; break;
     case Reason::budget: text = budget_text(*this); break;

@@ -30,6 +30,8 @@ struct SyncMeasures {
     double average_s = 0.0;
     /// The most time that a program has lost to the arithmetic of a sync, in steps.
     double cost = 0.0;
+    /// The most time that a member has spent in the background before and after the previous sync's average.
+    double arithmetic_s = 0.0;
     /// Whether a newcomer is fetching the state.
     bool serves = false;
     /// The slowest measured bandwidth of a newcomer that is fetching the state.
@@ -75,7 +77,7 @@ struct LinkMeasures {
 /// The interval between syncs and the bits that AutoDiLoCo has chosen, with the measurements behind them. It is a tensor of the
 /// shared state, so it has no padding. Checkpoints lack it, because another fleet can resume them.
 struct Plan {
-    enum class Reason : std::uint64_t { start, length, arithmetic, links, newcomer, budget };
+    enum class Reason : std::uint64_t { start, length, links, newcomer, budget };
     /// The fate of the outer momentum at an admission. It is `dropped` while it is of little use, so that newcomers need not
     /// fetch it.
     enum class Momentum : std::uint64_t { kept, dropped };
@@ -119,6 +121,8 @@ struct Plan {
     double step_s = 0.0;
     /// The running mean of SyncMeasures::average_s.
     double average_s = 0.0;
+    /// The running mean of SyncMeasures::arithmetic_s.
+    double arithmetic_s = 0.0;
     /// The running mean of SyncMeasures::cost.
     double cost = 0.0;
     /// The running mean of the steps between two syncs. It exceeds `interval` while averages are slower than planned.

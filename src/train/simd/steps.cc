@@ -89,6 +89,29 @@ std::size_t pass(std::byte *parameters, float *base, const float *state, float *
     return count;
 }
 
+template <class E> void correct_run(std::byte *HWY_RESTRICT parameters, const float *HWY_RESTRICT correction, std::size_t count) {
+    for (std::size_t i = 0; i < count; ++i) {
+        const auto word = E::narrow(E::read(parameters, i) - correction[i]);
+        std::memcpy(parameters + i * sizeof word, &word, sizeof word);
+    }
+}
+
+template <class E> void correct_all(std::byte *parameters, const float *correction, std::size_t count) {
+    constexpr std::size_t kSize = sizeof(typename E::Word);
+    for (std::size_t i = 0; i < count; i += kRun) {
+        if (i + kAhead + kRun <= count) {
+            prefetch_run(parameters, i + kAhead, kSize);
+            prefetch_run(correction, i + kAhead, sizeof(float));
+        }
+        correct_run<E>(parameters + i * kSize, correction + i, std::min(kRun, count - i));
+    }
+}
+
+void correct_here(pcclDataType_t type, std::byte *parameters, const float *correction, std::size_t count) {
+    if (type == pcclFloat) return correct_all<Element<pcclFloat>>(parameters, correction, count);
+    (type == pcclFloat16 ? correct_all<Element<pcclFloat16>> : correct_all<Element<pcclBFloat16>>)(parameters, correction, count);
+}
+
 /// Merges if `state` is given.
 std::size_t pass_here(pcclDataType_t type, std::byte *parameters, float *base, const float *state, float *out,
                       std::size_t count) {
@@ -104,6 +127,12 @@ HWY_AFTER_NAMESPACE();
 namespace pccl::train {
 
 HWY_EXPORT(pass_here);
+HWY_EXPORT(correct_here);
+
+void correct(pcclDataType_t type, void *parameters, const float *correction, std::size_t count) {
+    const FloatMode mode;
+    HWY_DYNAMIC_DISPATCH(correct_here)(type, static_cast<std::byte *>(parameters), correction, count);
+}
 
 std::size_t take_steps(pcclDataType_t type, const void *parameters, float *base, float *out, std::size_t count) {
     const FloatMode mode;

@@ -3,10 +3,9 @@
 
 #include <algorithm>
 #include <string>
-#include <thread>
 #include <utility>
 
-#include "base/float_mode.h"
+#include "base/resources.h"
 #include "device/copy.h"
 #include "train/simd/vector.h"
 
@@ -38,9 +37,6 @@ void ParameterAccess::visit(const Fragment &fragment, Access how, const std::fun
 }
 
 void ParameterAccess::visit_batches(const Fragment &fragment, Access how, const BatchVisitor &visitor) {
-    for (Slot &slot : slots_) {
-        if (queued_step_ != 0) drain(slot);
-    }
     const auto mover_of = [&](const Segment &segment) { return parameters_[segment.parameter].mover; };
     for (std::span<const Segment> rest = fragment.segments; !rest.empty();) {
         const RangeMover *const mover = mover_of(rest.front());
@@ -86,7 +82,6 @@ bool ParameterAccess::open(int device) {
             status_ = memory.error();
             return false;
         }
-        device_ = device;
         slot.queue = std::move(*queue);
         slot.memory = std::move(*memory);
     }
@@ -150,80 +145,30 @@ bool ParameterAccess::visit_staged(std::span<const Segment> segments, Access how
     return more && status_;
 }
 
-// ---- Queued visits
-
-bool ParameterAccess::begin_queueing(void *stream) {
-    const device::Place place = parameters_.front().place;
-    const auto is_elsewhere = [&](const Parameter &p) { return p.place != place || p.mover != nullptr; };
-    if (place.host() || std::ranges::any_of(parameters_, is_elsewhere) || !open(place.device) || device_ != place.device)
-        return false;
-    queued_on_ = stream;
-    ++queued_step_;
-    for (Slot &slot : slots_)
-        slot.queue->release_to(stream);  // the last step can have used another stream
-    follow_program();
-    return true;
-}
-
-void ParameterAccess::follow_program() {
-    for (Slot &slot : slots_)
-        slot.queue->wait_for(queued_on_);
-}
-
-void ParameterAccess::queue_call(std::function<void()> work) { slots_.front().queue->run_on_host(std::move(work)); }
-
-void ParameterAccess::queue_visit(const Fragment &fragment, Access how, const BatchVisitor &visitor) {
-    std::size_t turn = 0;
-    for (const Batch &batch : batches_of(fragment.segments, kSlotBytes)) {
-        Slot &slot = slots_.at(turn++ % slots_.size());
-        std::vector<Parameter> kept;  // the program can relocate them meanwhile
-        for (const Run &run : batch) {
-            slot.queue->copy(slot.memory.get() + run.offset, run.parameter->at(run.first), run.bytes);
-            kept.push_back(*run.parameter);
+std::size_t ParameterAccess::visit_in_parallel(const Fragment &fragment, Access how,
+                                               const std::function<std::size_t(const Range &)> &body) {
+    constexpr std::size_t kTask = std::size_t{1} << 16U, kPerThread = 4 * kTask;  // elements
+    std::size_t found = SIZE_MAX;
+    visit_batches(fragment, how, [&](const std::vector<Range> &ranges) {
+        std::vector<Range> tasks;
+        std::size_t elements = 0;
+        for (const Range &range : ranges) {
+            const std::size_t size = parameter_bytes(range.parameter.type);
+            for (std::size_t i = 0; i < range.count; i += kTask)
+                tasks.push_back({range.parameter, range.flat + i, std::min(kTask, range.count - i),
+                                 static_cast<std::byte *>(range.elements) + i * size});
+            elements += range.count;
         }
-        visits_.add(queued_step_);
-        slot.queue->run_on_host(
-            [this, step = queued_step_, visitor, runs = batch, kept = std::move(kept), memory = slot.memory.get()]() mutable {
-                if (!visits_.begin(step)) return;
-                for (std::size_t i = 0; i < runs.size(); ++i)
-                    runs[i].parameter = &kept[i];
-                try {
-                    const FloatMode mode;
-                    visitor(ranges_in(memory, runs));
-                } catch (const std::exception &) {
-                    lacked_memory_ = true;
-                }
-                visits_.end(step);
-            });
-        for (const Run &run : batch) {
-            if (how != Access::read) slot.queue->copy(run.parameter->at(run.first), slot.memory.get() + run.offset, run.bytes);
-        }
-    }
-    for (Slot &slot : slots_)
-        slot.queue->release_to(queued_on_);
-    follow_program();
-}
-
-Result<bool> ParameterAccess::await_queued(std::uint64_t until_step, std::chrono::duration<double> limit) {
-    constexpr std::chrono::seconds kLongVisit{5};  // a device that has failed does not end its visits
-    const auto deadline = std::chrono::steady_clock::now() + limit;
-    for (; visits_.has_open(until_step); std::this_thread::sleep_for(std::chrono::microseconds(200))) {
-        const auto now = std::chrono::steady_clock::now();
-        if (now > deadline && visits_.withdraw(until_step)) return false;
-        for (const Slot &slot : slots_) {
-            if (now > deadline + kLongVisit) PCCL_TRY(slot.queue->drain());
-        }
-    }
-    if (lacked_memory_) return Error{pcclInternalError, "no host memory for the work on the parameters"};
-    return true;
-}
-
-void ParameterAccess::settle() {
-    if (queued_step_ == 0) return;
-    for (Slot &slot : slots_) {
-        if (queues() || visits_.has_open()) drain(slot);
-    }
-    if (const auto ran = await_queued(0, {}); status_ && !ran) status_ = ran.error();
+        if (tasks.empty()) return true;
+        std::vector<std::size_t> firsts(tasks.size());
+        for_each_in_parallel(tasks.size(), tasks.size() / std::max<std::size_t>(1, elements / kPerThread), [&](std::size_t i) {
+            const std::size_t first = body(tasks[i]);
+            firsts[i] = first == tasks[i].count ? SIZE_MAX : tasks[i].flat + first;
+        });
+        found = std::ranges::min(firsts);
+        return found == SIZE_MAX;
+    });
+    return found == SIZE_MAX ? fragment.count : found - fragment.first;
 }
 
 }  // namespace pccl::train

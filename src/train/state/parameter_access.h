@@ -5,8 +5,6 @@
 #pragma once
 
 #include <array>
-#include <atomic>
-#include <chrono>
 #include <cstddef>
 #include <cstdint>
 #include <functional>
@@ -17,7 +15,6 @@
 #include "base/result.h"
 #include "device/device.h"
 #include "train/state/layout.h"
-#include "train/state/queued_visits.h"
 
 namespace pccl::train {
 
@@ -60,23 +57,12 @@ public:
     /// As visit(), with all ranges that are in host memory at one time. After `false`, their values are undefined.
     using BatchVisitor = std::function<bool(const std::vector<Range> &)>;
     void visit_batches(const Fragment &fragment, Access how, const BatchVisitor &visitor);
+    /// As visit(), on several threads. `body` returns the first element of its range that is not finite, or the range's count.
+    /// Returns the first such element of the fragment, or the fragment's count.
+    std::size_t visit_in_parallel(const Fragment &fragment, Access how, const std::function<std::size_t(const Range &)> &body);
 
-    // Queued visits happen when the program's stream reaches them, on a thread of the driver. That stream waits for them, and so
-    // does a later visit. Other users of the visitor's memory must call settle() or await_queued().
-
-    /// Until end_queueing(), the program uses `stream`. False: not all parameters are on one device.
-    bool begin_queueing(void *stream);
-    void end_queueing() { queued_on_ = nullptr; }
-    bool queues() const { return queued_on_ != nullptr; }
-    /// Two batches can be visited at once.
-    void queue_visit(const Fragment &fragment, Access how, const BatchVisitor &visitor);
-    void queue_call(std::function<void()> work);
-    /// Counts the calls of begin_queueing().
-    std::uint64_t queued_step() const { return queued_step_; }
-    /// Any thread. Waits for the visits up to a step. False: the device has not reached them in time, and no open visit will run.
-    Result<bool> await_queued(std::uint64_t until_step, std::chrono::duration<double> limit);
-    /// Waits for all open visits and, while this queues, for the program's stream as of begin_queueing().
-    void settle();
+    /// Later visits wait for this stream.
+    void use_stream(void *stream) { stream_ = stream; }
 
     /// The first error of a device.
     const Status &status() const { return status_; }
@@ -93,21 +79,15 @@ private:
 
     bool open(int device);
     bool drain(Slot &slot);
-    void follow_program();
     std::vector<Batch> batches_of(std::span<const Segment> segments, std::size_t slot_bytes) const;
     bool visit_direct(std::span<const Segment> segments, Access how, const BatchVisitor &visitor);
     bool visit_staged(std::span<const Segment> segments, Access how, const BatchVisitor &visitor);
     bool visit_moved(std::span<const Segment> segments, Access how, const BatchVisitor &visitor);
 
     const std::vector<Parameter> &parameters_;
-    void *const stream_;
-    QueuedVisits visits_;
-    std::atomic<bool> lacked_memory_{false};
+    void *stream_;
     std::array<Slot, 2> slots_;  ///< from the first visit of a parameter on a device on
     Status status_;
-    void *queued_on_ = nullptr;
-    std::uint64_t queued_step_ = 0;
-    int device_ = 0;  ///< of the slots
 };
 
 /// Waits for the work on `stream` if a parameter is in managed or pinned memory, which the host reads without a queue.

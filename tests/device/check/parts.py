@@ -72,6 +72,7 @@ def _collectives(target: Target) -> Iterator[Check]:
     yield _gtest(target, "quantized-reduces", "integration_tests", quantized, at_half)
     yield _gtest(target, "lost-peers", "integration_fault_tests", kills, at_all)
     yield _gtest(target, "trainers", "train_tests", f"*TrainerOnDevice*:TrainerDevice.[WC]*-{too_long}", memory)
+    yield _gtest(target, "overlap", "train_tests", "Overlap.*-*.Failed*", memory)
     yield _gtest(target, "shared-state", "integration_device_tests", "DeviceState.*-*.Failed*", _on_any_gpu(memory))
 
 

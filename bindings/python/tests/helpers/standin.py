@@ -60,6 +60,9 @@ def load():
     torch.cuda.current_stream = current_stream
     torch.cuda.set_device = lambda device: emulator.cudaSetDevice(1)
     torch.cuda.get_device_capability = lambda device: (9, 0)
+    torch.cuda.mem_get_info = lambda device: (int(os.environ.get("STANDIN_FREE_BYTES", 1 << 30)), 1 << 30)
+    torch.cuda.get_per_process_memory_fraction = lambda device: 1.0
+    torch.cuda.memory_reserved = lambda device: 0
     torch.cuda.empty_cache = library.standin_empty_cache
     empty = torch.empty
     torch.empty = lambda *sizes, pin_memory=False, **named: empty(*sizes, **named)

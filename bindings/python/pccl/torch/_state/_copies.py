@@ -52,6 +52,7 @@ def open_library(model: Model, communicator: Any, method: Method, settings: dict
     library = _pccl.Trainer(communicator, method, named, settings | {"frozen": model.frozen_entries()})
     library.explain_closing("It is not in the run, because it or its communicator was closed. Make a new trainer")
     library.set_up(description_of(model))
+    library.queue_on(0, None)  # The staging buffer comes from PyTorch, later.
     # The last element says whether the tensor may differ between members. Buffers may, and frozen parameters may not.
     library.share([(mirror.key, mirror.library_view(), mirror.kind == "buffer") for mirror in model.given])
     return library
