@@ -62,7 +62,7 @@ Status Checkpoints::drop_parts_of_other_settings(OwnState &own) const {
     // A program that names no outer optimizer has changed nothing, so it must lose nothing.
     const bool has_become_automatic = settings.find(", auto") != std::string::npos && saved.find(", auto") == std::string::npos &&
                                       saved.starts_with(std::string(traits_of(config_).name) + " every ");
-    if (has_become_automatic && (own.has("average") || own.has("shard momentum"))) {
+    if (has_become_automatic && (own.has("average") || own.has("shard momentum") || own.has("left"))) {
         return invalid("the exact checkpoint has state that the outer optimizer \"auto\" cannot continue. Pass the outer "
                        "optimizer that has written it: `outer_optimizer` is \"nesterov\" for DiLoCo and streaming DiLoCo, "
                        "\"heavy_ball\" for CO2, and \"sgd\" for async and eager DiLoCo");
