@@ -65,6 +65,11 @@ public:
         write(values, delay_us);
         call([this] { return trainer->step(false); });
     }
+    void write(const Values &values, unsigned delay_us = 0) {
+        Bytes raw(bytes());
+        store(type_, values.data(), raw.data(), values.size());
+        pccl_sim_stream_write(stream_, data_, raw.data(), raw.size(), delay_us);
+    }
     Values read() const {
         Bytes raw(bytes());
         pccl_sim_stream_read(stream_, raw.data(), data_, raw.size());
@@ -86,11 +91,6 @@ public:
 
 private:
     std::size_t bytes() const { return kOverlapElements * parameter_bytes(type_); }
-    void write(const Values &values, unsigned delay_us = 0) {
-        Bytes raw(bytes());
-        store(type_, values.data(), raw.data(), values.size());
-        pccl_sim_stream_write(stream_, data_, raw.data(), raw.size(), delay_us);
-    }
 
     FakeRun &run_;
     const int id_;
@@ -169,6 +169,7 @@ TEST(Overlap, SmallOuterStepsOfSixteenBitsAddUp) {
     EXPECT_GE(std::ranges::min(peer.read()), 1.03F);
     has_followed = true;
     peer.finish();
+    other.get();
 }
 
 TEST(Overlap, ReadersOfTheStateLoseNoCorrection) {
@@ -205,6 +206,22 @@ TEST(Overlap, ValueThatIsNotFiniteIsLeftOutAndHealed) {
         EXPECT_EQ(first_not_finite(peer.read().data(), kOverlapElements), kOverlapElements);
     });
     EXPECT_EQ(first_not_finite(model.data(), model.size()), model.size());
+}
+
+/// The reset of the last fragment is only queued when its sync begins. A copy of its earlier values would be sent negated.
+TEST(Overlap, CopyFollowsAResetOfTheSameCall) {
+    for (int repetition = 0; repetition < 20; ++repetition) {
+        FakeRun run;
+        FakeMail mail(run);
+        UniformPeer peer(run, 0, {.where = Where::everything, .peers = 1});
+        Values values(kOverlapElements, 1.0F);
+        std::fill_n(&values[2 * kOverlapFragment], kOverlapFragment, NAN);
+        std::fill_n(&values[3 * kOverlapFragment], kOverlapFragment, 200.0F);
+        peer.write(values);
+        peer.call([&] { return peer.trainer->step(true); });
+        peer.step(0.0F);
+        ASSERT_TRUE(peer.finish() == Values(kOverlapElements, 1.0F)) << repetition;
+    }
 }
 
 TEST(Overlap, FailedDeviceFailsAStep) {

@@ -155,7 +155,6 @@ Status AdaptiveTrainer::carry_out(const adaptive::Apply &, Answer &answer) {
     overlap_->hold();
     applied_ = collect(collected, false);
     const OverlappedSync::Outcome overlapped = overlap_->end();
-    if (applied_) applied_ = overlapped.status;
     if (overlapped.was_late) queues_from_ = steps_made_ + 8 * schedule_.plan().most_steps_ahead();
     const Average &average = collected.average;
     if (average.outcome) average_s_ = average.seconds;
@@ -178,6 +177,7 @@ Status AdaptiveTrainer::carry_out(const adaptive::Apply &, Answer &answer) {
             note_opposition(average.measures);
         }
     }
+    if (applied_) applied_ = overlapped.status;  // not earlier, because the counters must follow an outer step
     for (std::size_t slot = 0; overflows && sample_words::place_of(slot) < verdict_.samples.size(); ++slot)
         verdict_.samples[sample_words::place_of(slot, sample_words::kWhole)] = 0;
     // The samples of a clipped contribution are done, because another attempt would have the same size.

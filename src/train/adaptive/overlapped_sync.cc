@@ -23,6 +23,14 @@ constexpr std::size_t kCachedElements = 2048;
 OverlappedSync::OverlappedSync(const FragmentSync::Owner &owner, FragmentSync &sync)
     : owner_(owner), sync_(sync), staging_(owner.parameters, owner.place) {}
 
+/// The passes have a queue of their own. So they must follow a reset that the GPU's arithmetic has only queued, and the program's
+/// stream if they are not queued on that.
+Status OverlappedSync::await_writers(const Fragment &fragment) {
+    PCCL_TRY(owner_.arithmetic.wait_for_own_work());
+    if (owner_.arithmetic.queued_on()) return {};
+    return device::wait_for(owner_.parameters[fragment.segments.front().parameter].data, owner_.config.stream);
+}
+
 // ---- 1. The copy
 
 Result<bool> OverlappedSync::take(const Fragment &fragment, std::chrono::duration<double> grace) {
@@ -30,9 +38,8 @@ Result<bool> OverlappedSync::take(const Fragment &fragment, std::chrono::duratio
     if (are_on_host(owner_.parameters) && !owner_.state.keeps_survey) return false;
     staging_.reserve(owner_.layout);
     if (!owner_.place.host() && !staging_.holds_all(owner_.layout)) return false;
-    void *const stream = owner_.arithmetic.queued_on();
-    if (!stream) PCCL_TRY(device::wait_for(owner_.parameters[fragment.segments.front().parameter].data, owner_.config.stream));
-    PCCL_TRY(staging_.take(fragment, stream));
+    PCCL_TRY(await_writers(fragment));
+    PCCL_TRY(staging_.take(fragment, owner_.arithmetic.queued_on()));
     fragment_ = &fragment;
     if (staging_.rest().count != 0) owner_.arithmetic.load(staging_.rest(), flat_steps());
     blocks_.clear();
@@ -124,6 +131,7 @@ void OverlappedSync::step_ahead(const Average &average, ErasedSteps &erased) {
 }
 
 /// The correction is a difference of rounded values. So parameters of 16 bits follow the outer ones, however small their steps.
+/// The staging buffer rounds a large correction once more, and that error counts as a step of the program.
 void OverlappedSync::prepare_correction() {
     const float *const outer = owner_.state.parameters;
     float *const base = owner_.state.base;
@@ -171,9 +179,8 @@ Result<OverlappedSync::Corrected> OverlappedSync::correct(const Fragment &fragme
     const float *const values = flat_steps();
     fragment_ = nullptr;
     if (std::exchange(correction_, Correction::none) == Correction::zero) return Corrected::unchanged;
-    void *const stream = owner_.arithmetic.queued_on();
-    if (!stream) PCCL_TRY(device::wait_for(owner_.parameters[fragment.segments.front().parameter].data, owner_.config.stream));
-    PCCL_TRY(staging_.correct(stream));
+    PCCL_TRY(await_writers(fragment));
+    PCCL_TRY(staging_.correct(owner_.arithmetic.queued_on()));
     if (staging_.rest().count == 0) return Corrected::written;
     owner_.arithmetic.access()->visit_in_parallel(staging_.rest(), Access::update, [values](const Range &range) {
         train::correct(range.parameter.type, range.elements, values + range.flat, range.count);

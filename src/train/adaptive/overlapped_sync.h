@@ -74,6 +74,7 @@ private:
     enum class Step : std::uint8_t { cancelled, allowed, running, made };
     enum class Correction : std::uint8_t { none, zero, ready };
 
+    Status await_writers(const Fragment &fragment);
     void contribute(Contribution &c);
     bool subtract_from_base(std::size_t first, const float *values);
     void prepare_correction();
