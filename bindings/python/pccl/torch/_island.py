@@ -24,6 +24,7 @@ from .._communicator import Communicator
 from .._enums import Attribute, Compression, LocalLinks
 from .._errors import PCCLError, Reason
 from ._base._groups import OTHER_PROCESSES, host_group, waiting_for
+from ._model import _await_devices
 from ._state._differences import checksums, ranges_of
 
 if TYPE_CHECKING:
@@ -186,16 +187,19 @@ class Island(OfThisProcess):
         if on_host is not tensor and self.replica != 0:
             tensor.copy_(on_host)
 
-    def _share_all(self, tensors: list[torch.Tensor]) -> None:
-        """As `share`, for contiguous tensors. A tensor that all replicas have on a GPU travels from GPU to GPU."""
+    def _share_all(self, tensors: list[torch.Tensor], may_queue: bool = False) -> None:
+        """As `share`, for contiguous tensors. A tensor that all replicas have on a GPU travels from GPU to GPU.
+
+        With `may_queue`, NCCL's result is valid on the current stream only, and the host does not wait for it."""
         direct = [self._gpus is not None and tensor.is_cuda for tensor in tensors]
         if self._gpus is not None and tensors:  # a process whose GPU the library cannot use has copies in host memory
             direct = self._least_of_replicas(torch.tensor(direct, dtype=torch.int64, device="cpu")).bool().tolist()
         on_gpus = list(itertools.compress(tensors, direct))
+        queues = may_queue and bool(on_gpus) and "cuda:nccl" in dist.get_backend_config(self._gpus)
         for work in [dist.broadcast(tensor, self._leader, group=self._gpus, async_op=True) for tensor in on_gpus]:
-            self._settle(work)
-        for device in {tensor.device for tensor in on_gpus}:  # the library reads them on streams of its own
-            torch.cuda.current_stream(device).synchronize()
+            work.wait() if queues else self._settle(work)
+        if not queues:
+            _await_devices(on_gpus)  # the library reads them on streams of its own
         for tensor, is_direct in zip(tensors, direct, strict=True):
             if not is_direct:
                 self.share(tensor)

@@ -331,3 +331,68 @@ def only_queues(emulator, rank, master, fault, file):
 @pytest.mark.parametrize("fault", ["none", "nan", "stall"])
 def test_auto_diloco_does_not_wait_for_the_device(master, fault, tmp_path):
     run(only_queues, 2, master, fault, tmp_path / "syncs")
+
+
+def follows_without_waits(emulator, rank, master, store, free_bytes):
+    """Ranks 0 and 1 are the replicas of an island, whose broadcasts pass for NCCL's. Rank 2 is a peer on the host."""
+    import os
+    import time
+
+    import pccl.torch
+    import torch
+    import torch.distributed as dist
+
+    os.environ["STANDIN_FREE_BYTES"] = free_bytes
+    device = "cpu" if rank == 2 else "standin"
+    weights = torch.nn.Parameter(torch.zeros(1 << 21).to(device))
+    waits = []
+
+    def train(trainer):
+        while trainer.status.outer_steps < 24 and not trainer.status.run_model:
+            weights.data.copy_(weights.detach().cpu() + (1 if rank == 2 else 2))
+            time.sleep(0.01 if rank == 2 else 0.005)
+            before = synchronize.call_count
+            if trainer.step().outer_steps > 12:
+                waits.append(synchronize.call_count - before)
+            if rank != 2:
+                both = [torch.zeros(2), torch.zeros(2)]
+                dist.all_gather(both, weights.detach().cpu()[[0, -1]])
+                assert torch.equal(*both), "the replicas differ"
+        trainer.finish()
+        fragments = weights.detach().cpu().view(4, -1)
+        assert fragments.min() > 10 and (fragments.amax(1) / fragments.amin(1)).max() < 1.001
+
+    def on_any_device(tensor, *arguments, **named):
+        work = on_host(values := tensor.cpu(), *arguments, **named)
+        if tensor.is_cuda:
+            work.wait()
+            tensor.copy_(values.to("standin"))
+        return work
+
+    on_host, stream = dist.broadcast, type(torch.cuda.current_stream("standin"))
+    synchronize = mock.Mock(wraps=torch.Stream.synchronize)
+    with mock.patch.object(stream, "synchronize", lambda self: synchronize(self)):
+        if rank == 2:
+            with pccl.torch.AutoDiLoCo([("0", weights)], communicator=pccl.Communicator(master), min_peers=2) as trainer:
+                return train(trainer)
+        dist.init_process_group("gloo", f"file://{store}", world_size=2, rank=rank)
+        mesh = types.SimpleNamespace(ndim=2, mesh=torch.arange(2).reshape(2, 1))
+        with (
+            mock.patch.object(dist, "broadcast", on_any_device),
+            mock.patch.object(dist, "get_backend_config", return_value="cpu:gloo,cuda:nccl"),
+            pccl.torch.Island(master, mesh=mesh) as island,
+            pccl.torch.AutoDiLoCo([("0", weights)], island=island, min_peers=2) as trainer,
+        ):
+            train(trainer)
+    dist.destroy_process_group()
+    # A GPU that is late, or slower than the other peer, makes the first replica wait. A full one always does.
+    if rank == 1:
+        assert len(waits) > 8 and sum(waits[:-1]) == 0, waits
+    elif int(free_bytes) < weights.nbytes // 2:
+        assert sum(waits) > 8, waits
+    return None
+
+
+@pytest.mark.parametrize("free_bytes", [1 << 30, 3 << 20], ids=["spacious", "nearly full"])
+def test_replicas_of_auto_diloco_stay_equal_and_only_queue(master, tmp_path, free_bytes):
+    run(follows_without_waits, 3, master, tmp_path / "store", free_bytes)

@@ -114,8 +114,10 @@ class _Replica(Role):
         self._island.share(values := torch.tensor([int(outcome), int(reason)], device="cpu"))
         return _Outcome(int(values[0])), int(values[1])
 
-    def _share_tensors(self, status: TrainerStatus) -> None:
-        """Copies the first replica's model tensors to the other replicas, bit for bit. All replicas must call it."""
+    def _share_tensors(self, status: TrainerStatus, may_queue: bool) -> None:
+        """Copies the first replica's model tensors to the other replicas, bit for bit. All replicas must call it.
+
+        With `may_queue`, the tensors can be valid on the current stream only."""
         if self.context.traits.has_fragments and not self.context.traits.moves_ranges and not status.state_received:
             return self._island._share_all(self._island._differing([mirror.wire() for mirror in self.model.trained]))
         mirrors = self.model.trained + (self.model.given if status.state_received else [])
@@ -132,15 +134,15 @@ class _Replica(Role):
             for box in boxes_of_range(values[name].shape, first, count):
                 batch.append(box.of(values[name]))
                 if (size := size + batch[-1].nbytes) > _BATCH_BYTES:
-                    self._share_views(batch)
+                    self._share_views(batch, may_queue)
                     batch = []
                     size = 0
-        self._share_views(batch)
+        self._share_views(batch, may_queue)
 
-    def _share_views(self, views: list[torch.Tensor]) -> None:
+    def _share_views(self, views: list[torch.Tensor], may_queue: bool) -> None:
         with torch.inference_mode(any(one.is_inference() for one in views)):
             plain = [one.resolve_conj().resolve_neg().contiguous() for one in views]
-            self._island._share_all([one.as_strided((one.numel(),), (1,)).view(torch.uint8) for one in plain])
+            self._island._share_all([one.as_strided((one.numel(),), (1,)).view(torch.uint8) for one in plain], may_queue)
             for own, shared in zip(views, plain, strict=True):
                 if shared is not own and self._island.replica != 0:
                     own.copy_(shared)
@@ -249,7 +251,7 @@ class FirstReplica(_Replica):
                 written = self._tensors.written
                 self._island.share_object((status, self.phase, self.model.names(), run.record, run.outcome, written))
             if outcome == _Outcome.CHANGED:
-                self._share_tensors(status)
+                self._share_tensors(status, may_queue=self._tensors.written is not None)
         return status
 
     def _take_ready_samples(self, epoch: int, most: int, ahead: int) -> Taken:
@@ -358,7 +360,7 @@ class FollowingReplica(_Replica):
     def step(self, limit: float | None, ends_round: bool) -> TrainerStatus:
         self.model.reshard()
         self._check_replicas()
-        outcome = self._follow()
+        outcome = self._follow(is_step=True)
         status = self._status
         if status.left or ((status.outer_step or status.state_received) and not self._keeps_own_steps):
             self._remember_parameters()
@@ -378,7 +380,7 @@ class FollowingReplica(_Replica):
             raise error
         return outcome
 
-    def _follow(self) -> _Outcome:
+    def _follow(self, is_step: bool = False) -> _Outcome:
         """Receives the result of the first replica's call, with the new status and parameters if they have changed."""
         outcome = self._receive_outcome()
         if outcome == _Outcome.IDLE:
@@ -389,10 +391,16 @@ class FollowingReplica(_Replica):
         self._status, self._phase, names, self._record, self._outcome, self._tensors.written = self._island.share_object(None)
         if outcome == _Outcome.CHANGED:
             self.caution.follow(self._status)
-            self.fetch()
+            # After such a step, this process's C++ trainer does not read the parameters.
+            may_queue = is_step and self._keeps_own_steps and self._tensors.written is not None and not self._status.left
+            try:
+                self.model.is_queued = may_queue
+                self.fetch()
+            finally:
+                self.model.is_queued = False
             self.context.iterates.remember()
             with self._rearranged(names) if names != self.model.names() else contextlib.nullcontext():
-                self._share_tensors(self._status)
+                self._share_tensors(self._status, may_queue)
             self.model.put(self._status.state_received)
             self.context.iterates.carry()
         return outcome
