@@ -396,3 +396,63 @@ def follows_without_waits(emulator, rank, master, store, free_bytes):
 @pytest.mark.parametrize("free_bytes", [1 << 30, 3 << 20], ids=["spacious", "nearly full"])
 def test_replicas_of_auto_diloco_stay_equal_and_only_queue(master, tmp_path, free_bytes):
     run(follows_without_waits, 3, master, tmp_path / "store", free_bytes)
+
+
+def saves_in_the_background(emulator, rank, master, folder, edit):
+    """The copy of a save starts 0.3 s late. After step n, the weights are -n, and the momentum and the buffer are n."""
+    import time
+
+    import pccl.torch
+    import torch
+    from pccl.torch._directory import _background_copy, _writer
+    from saving import pace
+
+    class Counting(torch.optim.Optimizer):
+        def step(self):
+            weight = self.param_groups[0]["params"][0]
+            count = self.state[weight].setdefault("count", torch.zeros(1 << 17).to("standin"))
+            count.copy_(count.cpu() + 1)
+            weight.data.copy_(weight.detach().cpu() - 1)
+
+    def late(*arguments):
+        time.sleep(0.3)
+        copy_pieces(*arguments)
+
+    def write(self, name, snapshot, exports):
+        kept = [key for key in snapshot.tensors if key.startswith(("model.", "optimizer"))]
+        values = {abs(value) for key in kept for value in snapshot.tensors[key].values.cpu().unique().tolist()}
+        saves.append((snapshot.manifest["progress"][1], values, snapshot.complete is not None))
+        real_write(self, name, snapshot, exports)
+
+    pace(None, 0.0)
+    copy_pieces, real_write, saves, overlapped = _background_copy._copy_pieces, _writer.Writer.write, [], 0
+    model = torch.nn.Module()
+    model.weight = torch.nn.Parameter(torch.zeros(1 << 17).to("standin"))
+    model.register_buffer("steps", torch.zeros(1 << 17).to("standin"))
+    optimizer = Counting(model.parameters(), {"lr": 1.0})
+    settings = {"optimizer": optimizer, "total_steps": 8, "checkpoint_dir": folder, "master": master}
+    with (
+        mock.patch.object(_background_copy, "_copy_pieces", late),
+        mock.patch.object(_writer.Writer, "write", write),
+        pccl.torch.Participant(pccl.torch.DiLoCo, model, sync_every=100, **settings) as peer,
+    ):
+        saver = peer._loop_autosave.saver
+        for step in range(1, 9):
+            model.steps.copy_(model.steps.cpu() + 1)
+            optimizer.step()
+            if saver._job:
+                saver._job.wait()
+            peer.step()
+            overlapped += any(not job.is_over() for job in saver._background._jobs)
+            if edit == "swap" and step < 8:
+                model.weight.data.copy_(torch.full((1 << 17,), 1000.0))
+                saver._background.wait()
+                model.weight.data.copy_(torch.full((1 << 17,), -float(step)))
+    assert overlapped >= 4 and sum(is_overlapped for _, _, is_overlapped in saves) >= 3, saves
+    assert all(values == {step} for step, values, _ in saves[:-1]), saves
+    assert saver._background._changing == ({"model.weight"} if edit == "swap" else set())
+
+
+@pytest.mark.parametrize("edit", ["none", "swap"])
+def test_save_copies_beside_the_next_step_and_has_the_values_of_one(master, tmp_path, edit):
+    run(saves_in_the_background, 1, master, tmp_path / "saves", edit)

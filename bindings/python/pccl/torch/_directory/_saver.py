@@ -31,6 +31,7 @@ from .._layouts._transfer import State
 from .._model import Mirror
 from .._training._role import Role
 from .._training._status import TrainerStatus
+from ._background_copy import BackgroundCopy, ChangedDuringCopy
 from ._budget import SMALL_BYTES, Budget
 from ._catalogue import Catalogue
 from ._checkpoint import MODEL_FILE, Checkpoint, Stage, folder_name
@@ -42,7 +43,7 @@ from ._model_only import model_only
 from ._objects import Objects
 from ._outer import add_outer, outer_sizes
 from ._resume import Resumer
-from ._save_schedule import Costs, Effect, Ended, Requested, interval_s, stops_running_save, writes_model_first
+from ._save_schedule import Copied, Costs, Effect, Ended, Requested, interval_s, stops_running_save, writes_model_first
 from ._save_timer import SaveTimer
 from ._snapshot import Snapshot, Staging
 from ._store import check_is_no_url, open_store
@@ -111,6 +112,7 @@ class Saver:
         self._has_told_of_budget = False
         self.error: Exception | None = None
         self._staging = Staging()
+        self._background = BackgroundCopy(objects._held, role.context.before_writes)
         self._job: Job | None = None
         self._writing: Taken | None = None
         """The snapshot that `_job` writes. It is None if there is no job, or if the job only prepares the first save."""
@@ -232,7 +234,7 @@ class Saver:
         if self._is_time(status):
             self._objects.compare_replicas(self.team)
             with self.timer.copying(is_written=True):
-                taken = self._take(Stage.TRAINING)
+                taken = self._take(Stage.TRAINING, may_overlap=True)
             if taken:
                 self._start(taken)
             else:
@@ -242,6 +244,7 @@ class Saver:
     def hold(self, status: TrainerStatus) -> None:
         """Copies the state before a validation, so that it can be saved if the peer must end during the validation. If a copy
         would take too long, the peer relies on an earlier snapshot."""
+        self._background.wait()
         self._follow(status)
         self._collect()
         is_new = self.steps_made > 0 and self._taken != (self._step, self.steps_made)
@@ -345,6 +348,7 @@ class Saver:
         """Returns the buffers for the next snapshot. A large state has only one set of buffers, so this cancels a job that is
         still writing from them."""
         self._held = None
+        self._background.wait()
         if (job := self._job) is None or job.is_over():
             return self._staging
         if self._writing is None:
@@ -382,11 +386,11 @@ class Saver:
             self._departure = [], None
             return None
 
-    def _take(self, stage: Stage, is_end: bool = False, is_last: bool = False) -> Taken | None:
+    def _take(self, stage: Stage, is_end: bool = False, is_last: bool = False, may_overlap: bool = False) -> Taken | None:
         """Takes a snapshot of the state. Returns None, and reports the error, if that fails.
 
         With `is_last`, the program waits until the save is done, so the snapshot refers to the program's tensors without a
-        copy."""
+        copy. With `may_overlap`, the copy from a GPU can end during the program's next step."""
         role = self._role
         staging = self._free_staging()
         self._taken = (self._step, self.steps_made)
@@ -404,7 +408,7 @@ class Saver:
                     role.snapshot(outer.room, outer.wants)
             with torch.no_grad():
                 snapshot = self.describe()
-                snapshot.read_in_place() if is_last else snapshot.copy_to(staging)
+                snapshot.read_in_place() if is_last else snapshot.copy_to(staging, self._background if may_overlap else None)
             if self.team.is_first_replica:
                 add_outer(snapshot, mirrors, outer)
                 snapshot.manifest["outer"] |= {"recut": True} if role.model.is_recut else {}
@@ -442,6 +446,8 @@ class Saver:
         folder = folder_name(taken.step, taken.token)
         snapshot = taken.snapshot
         try:
+            if snapshot.complete:
+                snapshot.complete()
             if with_model_only:
                 self._writer.write(folder_name(taken.step, taken.token + 1), model_only(snapshot), exports=False)
                 _tell(f"the time is short, so this peer has first saved the model of {self.unit} {taken.step} alone")
@@ -473,8 +479,12 @@ class Saver:
         taken = self._writing
         self._writing = None
         self._job = None
+        if taken is not None and taken.snapshot.complete:
+            # The next step can have waited for the whole copy, and a save before a preemption does.
+            self.timer.tell(Copied(self.timer.schedule.blocked_s + self._background.seconds, is_written=False))
         if isinstance(job.error, FrozenChanged):
             self._objects.changing.update(job.error.args)
+        if isinstance(job.error, FrozenChanged | ChangedDuringCopy):
             self.timer.tell(Requested(by_operator=False))
         elif taken is not None and not isinstance(job.error, Cancelled):
             if not job.error:
@@ -536,10 +546,8 @@ class Saver:
 
     def _needs_model_only(self, taken: Taken) -> bool:
         is_newer = taken.snapshot.manifest["progress"][0] > self._saved_model_step
-        return is_newer and taken.snapshot.manifest["progress"][2] != Stage.FINISHED and self._is_short_of_time()
-
-    def _is_short_of_time(self) -> bool:
-        return writes_model_first(self.costs(), self.timer.left_s())
+        is_short_of_time = writes_model_first(self.costs(), self.timer.left_s())
+        return is_newer and taken.snapshot.manifest["progress"][2] != Stage.FINISHED and is_short_of_time
 
     def _make_way(self, can_vote: bool) -> None:
         """Cancels the running job or waits for it, so that the last save can begin. With `can_vote`, all processes decide

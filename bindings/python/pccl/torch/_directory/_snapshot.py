@@ -9,6 +9,7 @@ import mmap
 import os
 import sys
 import weakref
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -16,6 +17,7 @@ import torch
 
 from ... import _pccl
 from .._state._state_bytes import folders_on_disk, saved_by
+from ._background_copy import BackgroundCopy, Pairs
 from ._budget import SMALL_BYTES
 from ._job import Job, note_progress
 from ._shards import Shard
@@ -154,6 +156,8 @@ class Snapshot:
     """Maps each further name of a tied tensor to the first name, under which the tensor is stored."""
     finite: list[str] = field(default_factory=list)
     """The names of the tensors that must have only finite values. A save fails if one has an infinity or a NaN."""
+    complete: Callable[[], None] | None = None
+    """If a copy is still running in the background, the writer must call this before it reads the tensors."""
 
     @property
     def size(self) -> int:
@@ -167,14 +171,21 @@ class Snapshot:
         for values in {one.values.device: one.values for one in self.tensors.values() if one.values.numel()}.values():
             values[(0,) * values.ndim].cpu()
 
-    def copy_to(self, staging: Staging) -> None:
+    def copy_to(self, staging: Staging, background: BackgroundCopy | None = None) -> None:
+        """Copies the tensors to the staging buffers. With `background`, those that only an optimizer changes can follow later."""
         plain = []
+        later: Pairs = {}
+        trained = set(self.finite)
         for name, shard in self.tensors.items():
             if (values := shard.values).numel():
                 room = staging.room(name, values.nbytes).view(values.dtype).view(values.shape)
                 self.tensors[name] = replace(shard, values=room)
                 if _is_plain_memory(values):
                     plain.append((room, values))
+                elif background and name in trained and background.takes(name, values):
+                    later[name] = room, values
                 else:
                     room.copy_(values)
+        if background and later:
+            self.complete = background.begin(later)
         _copy_all(plain)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import functools
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import dataclass, field
 from typing import Any
 
 from ... import _pccl
@@ -26,6 +27,8 @@ class Context:
     masters: Masters
     takes_any_cut: bool
     """Whether the trainer can join a run that divides the model into other shards than this machine's processes hold."""
+    before_writes: list[Callable[[], None]] = field(default_factory=list)
+    """The trainer calls these functions before each call that can write the parameters."""
 
     @functools.cached_property
     def traits(self) -> Traits:

@@ -110,6 +110,8 @@ class Tensors:
             status = TrainerStatus._of(*call())
             self._copies.tend_frozen()
             return status
+        for wait in self._context.before_writes:
+            wait()
         iterates = self._context.iterates
         iterates.remember()
         # If the call fails, all tensors are written back, because it may have changed any of them.
