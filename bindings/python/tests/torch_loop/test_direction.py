@@ -68,7 +68,9 @@ def test_fleet_moves_as_the_script_alone(name, trainer, master, pool):
     assert sum(one.batches for one, _ in fleet) == alone.batches
     for one, _ in fleet:
         assert degrees_between(one.move, alone.move) < MOST_DEGREES
-        assert one.hook_calls == pytest.approx(len(one.sizes) * alone.hook_calls / len(alone.sizes), rel=0.1)
+        # The hooks of a step also see the steps that this machine skips. Those on gradients see only its own.
+        steps = len(alone.sizes if script.hook == "first" else one.sizes)
+        assert one.hook_calls == pytest.approx(steps * alone.hook_calls / len(alone.sizes), rel=0.1)
     logs = "".join(log for _, log in fleet)
     assert ("keeps its gradient accumulation" in logs) == (trainer in script.kept_by), logs
     sizes = [size for one, _ in fleet for size in one.sizes[len(one.sizes) // 2 :]]
