@@ -23,6 +23,9 @@ const Life &life_of(const pcclTrainer_t *trainer);
 /// Calls hand_over_state() with the collectives of a communicator.
 pcclResult_t hand_over(pcclComm_t *comm, Holding &holding, std::uint64_t rank, const HandoverHooks &program);
 
+/// As pcclTrainerFinish, but discards the inner steps since the last outer step.
+pcclResult_t finish_without_last_round(pcclTrainer_t *trainer, pcclTrainerStatus_t *status);
+
 /// Tells the master that the program has come to its end, as pcclTrainerFinish does. Does not block.
 pcclResult_t note_finished(pcclTrainer_t *trainer);
 

@@ -108,6 +108,10 @@ pcclResult_t pccl::train::hand_over(pcclComm_t *comm, Holding &holding, std::uin
     });
 }
 
+pcclResult_t pccl::train::finish_without_last_round(pcclTrainer_t *trainer, pcclTrainerStatus_t *status) {
+    return reporting(trainer, status, [](Trainer &t) { return t.finish(false); });
+}
+
 pcclResult_t pccl::train::note_finished(pcclTrainer_t *trainer) {
     return run([&]() -> Status {  // without Trainer::Use, as pcclTrainerClose
         trainer->impl->end_without_finish();

@@ -67,6 +67,13 @@ def test_gossip_ends_with_the_mean_of_the_models(master: str, name: str) -> None
     assert torch.equal(final[0], final[1]) and torch.equal(final[0], final[2])
 
 
+@pytest.mark.parametrize("name", ["DiLoCo", "Eager"])
+def test_steps_are_discarded_only_on_request(master: str, name: str) -> None:
+    ends = (ending_at(12), ending_at(14, last_round=False), ending_at(14))
+    whole_rounds, discarded, kept = (run(master, ALL[name], end)[0][0] for end in ends)
+    assert whole_rounds == discarded != kept
+
+
 @pytest.mark.parametrize("step", [0, 12])
 @pytest.mark.parametrize("name", ["DiLoCo", "Eager"])
 def test_no_round_is_added_without_steps(master: str, name: str, step: int) -> None:

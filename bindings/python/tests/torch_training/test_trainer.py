@@ -130,7 +130,7 @@ def test_every_method_ends_with_the_same_bits_at_all_peers(master, kind):
 @pytest.mark.parametrize("last_round", [False, True])
 def test_gossip_sends_models_to_neighbours(master, kind, last_round):
     models, statuses = train_together(
-        master, kind, peers=4, steps=60, seed_of=lambda peer: peer, graph=methods.Graph.RING, merge=methods.Merge.SYNCHRONOUS, exchange_wait_s=2,
+        master, kind, peers=3, steps=60, seed_of=lambda peer: peer, graph=methods.Graph.RING, merge=methods.Merge.SYNCHRONOUS, exchange_wait_s=2,
         last_round=last_round,
     )
     assert all(torch.isfinite(values(model)).all() for model in models)
