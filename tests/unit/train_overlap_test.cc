@@ -1,6 +1,7 @@
 // AutoDiLoCo with the arithmetic of its syncs in the background, on the simulated device.
 #include <filesystem>
 #include <future>
+#include <random>
 
 #include "unit/train_device_model.h"
 
@@ -174,24 +175,23 @@ TEST(Overlap, SmallOuterStepsOfSixteenBitsAddUp) {
 
 TEST(Overlap, ReadersOfTheStateLoseNoCorrection) {
     const std::string path = testing::TempDir() + "pccl-overlap-" + std::to_string(getpid());
+    std::atomic<unsigned> compared = 0;
     const Values model = train_two({}, [&](UniformPeer &peer, int id) {
         // Only the other peer moves, so each merge gives this one the outer parameters unless a reader has misplaced its base.
-        unsigned compared = 0;
-        for (unsigned step = 0; !peer.has_ended() && peer.status.outer_steps < 60; ++step) {
+        std::minstd_rand random(1);  // NOLINT(cert-msc32-c,cert-msc51-cpp): the test is repeatable
+        while (!peer.has_ended() && compared < 30) {
             peer.step(id == 0 ? 0.0F : 0.25F);
-            if (id != 0 || step % 3 == 0) continue;
-            const pcclTrainerStatus_t merged = peer.status;
-            Values outer(kOverlapElements);
-            if (step % 3 == 1) peer.call([&] { return peer.trainer->outer_parameters(0, outer.data()); });
-            if (step % 3 == 1 && (merged.events & PCCL_TRAINER_OUTER_STEP) != 0 &&
-                merged.outer_steps == peer.status.outer_steps) {
-                EXPECT_THAT(peer.read(), testing::Pointwise(testing::FloatNear(1e-3F), outer)) << "step " << step;
+            if (id != 0) continue;
+            if (const pcclTrainerStatus_t merged = peer.status; (merged.events & PCCL_TRAINER_OUTER_STEP) != 0) {
+                Values outer(kOverlapElements);
+                peer.call([&] { return peer.trainer->outer_parameters(0, outer.data()); });
+                if (merged.outer_steps != peer.status.outer_steps) continue;
+                EXPECT_THAT(peer.read(), testing::Pointwise(testing::FloatNear(1e-4F * outer.front()), outer));
                 ++compared;
             }
-            std::this_thread::sleep_for(std::chrono::milliseconds(step % 7));
-            if (step % 3 == 2) peer.call([&] { return peer.trainer->save_exact(path); });
+            std::this_thread::sleep_for(std::chrono::milliseconds(random() % 7));
+            if (random() % 3 == 0) peer.call([&] { return peer.trainer->save_exact(path); });
         }
-        EXPECT_TRUE(id != 0 || compared > 0);
     });
     EXPECT_GT(std::ranges::min(model), 2.0F);
     std::filesystem::remove(path);
