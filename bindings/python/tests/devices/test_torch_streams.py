@@ -430,27 +430,27 @@ def saves_in_the_background(emulator, rank, master, folder, edit):
     model.weight = torch.nn.Parameter(torch.zeros(1 << 17).to("standin"))
     model.register_buffer("steps", torch.zeros(1 << 17).to("standin"))
     optimizer = Counting(model.parameters(), {"lr": 1.0})
-    settings = {"optimizer": optimizer, "total_steps": 8, "checkpoint_dir": folder, "master": master}
+    settings = {"optimizer": optimizer, "total_steps": 10, "checkpoint_dir": folder, "master": master}
     with (
         mock.patch.object(_background_copy, "_copy_pieces", late),
         mock.patch.object(_writer.Writer, "write", write),
         pccl.torch.Participant(pccl.torch.DiLoCo, model, sync_every=100, **settings) as peer,
     ):
         saver = peer._loop_autosave.saver
-        for step in range(1, 9):
+        for step in range(1, 11):
             model.steps.copy_(model.steps.cpu() + 1)
             optimizer.step()
             if saver._job:
                 saver._job.wait()
             peer.step()
             overlapped += any(not job.is_over() for job in saver._background._jobs)
-            if edit == "swap" and step < 8:
+            if edit == "swap" and step < 10:
                 model.weight.data.copy_(torch.full((1 << 17,), 1000.0))
                 saver._background.wait()
                 model.weight.data.copy_(torch.full((1 << 17,), -float(step)))
     assert overlapped >= 4 and sum(is_overlapped for _, _, is_overlapped in saves) >= 3, saves
     assert all(values == {step} for step, values, _ in saves[:-1]), saves
-    assert saver._background._changing == ({"model.weight"} if edit == "swap" else set())
+    assert ("model" in saver._background._kinds) == (edit == "none") and not saves[0][2]
 
 
 @pytest.mark.parametrize("edit", ["none", "swap"])

@@ -12,7 +12,7 @@ import pccl.torch as methods
 import pytest
 import torch
 import torch.distributed as dist
-from pccl.torch._directory import _resume, _store
+from pccl.torch._directory import _background_copy, _resume, _snapshot, _store
 from saving import Net, Program, alone, exported, folders, pace, steps_in
 from world import Master, torch_processes
 from world import program as tool
@@ -164,3 +164,30 @@ def test_island_makes_room_in_a_store_with_a_quota(tmp_path):
     island(2, train_with_quota, tmp_path / "run")
     # The first process keeps fewer checkpoints only after a refusal of its own. The other one can have made room before that.
     assert steps_in(tmp_path / "run") in ([5, 6, 7], [4, 5, 6, 7])
+
+
+def discard_second_copy(master, directory, rank):
+    copy_to, copies, failures = _snapshot.Snapshot.copy_to, [], []
+
+    def changed():
+        raise _background_copy.ChangedDuringCopy("a test has changed a tensor")
+
+    def copy(snapshot, *arguments):
+        copy_to(snapshot, *arguments)
+        copies.append(snapshot)
+        if len(copies) == 2 and dist.get_rank() == rank:
+            snapshot.complete = changed
+
+    def after_step(program):
+        program.await_save()
+        failures.append(program.peer.save_failure)
+
+    _snapshot.Snapshot.copy_to = copy
+    program = Program(master, directory, make=sharded, shuffles=False).train(None, after_step)
+    assert len(copies) > 4 and not any(failures) and program.peer.save_failure is None
+
+
+@pytest.mark.parametrize("rank", [0, 1])
+def test_copy_that_one_shard_discards_is_no_failure_of_the_others(tmp_path, rank):
+    island(2, discard_second_copy, tmp_path / "run", rank)
+    assert exported(tmp_path / "run")[0] == 20 and not list(tmp_path.glob("run/*/discarded"))

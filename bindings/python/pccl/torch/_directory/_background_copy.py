@@ -30,7 +30,11 @@ Pairs = dict[str, tuple[torch.Tensor, torch.Tensor]]
 
 
 class ChangedDuringCopy(Exception):
-    """The program has changed tensors before their copy had ended. The exception's arguments are their names."""
+    """The program has changed a tensor before its copy had ended, in this process or in another one of its island."""
+
+
+def _kind_of(name: str) -> str:
+    return "optimizer" if name.startswith("optimizer") else name.partition(".")[0]
 
 
 def _pieces_of(tensor: torch.Tensor) -> tuple[torch.Tensor, ...]:
@@ -58,8 +62,8 @@ class BackgroundCopy:
         self._before_writes = before_writes
         self._lanes: list[tuple[torch.Tensor, torch.Stream]] = []
         self._jobs: list[Job] = []
-        self._changing: set[str] = set()
-        """The names of the tensors that the program was seen to change between two optimizer steps."""
+        self._kinds = {"model", "outside", "optimizer"}
+        """The kinds of tensors that can be copied later. A kind is removed when the program changes one of them too early."""
         self.seconds = 0.0
         """The time that the last copy has taken in the background."""
 
@@ -68,11 +72,11 @@ class BackgroundCopy:
         is_plain = type(values.detach()) is torch.Tensor and values.is_contiguous() and not values.is_neg()
         has_checksum = values.is_floating_point() and values.element_size() > 1
         is_on_gpu = values.is_cuda and (not self._lanes or self._lanes[0][1].device == values.device)
-        is_wanted = name.startswith(("model.", "outside.", "optimizer")) and name not in self._changing
+        is_wanted = _kind_of(name) in self._kinds
         return is_wanted and is_on_gpu and is_plain and has_checksum and values.nbytes >= _SMALLEST_BYTES and self._open(values)
 
     def _open(self, values: torch.Tensor) -> bool:
-        """Makes the lanes and the hooks at the first use. Returns False if an optimizer cannot be made to wait."""
+        """Makes the lanes and the hooks at the first use. Returns False if pinned memory or step hooks are missing."""
         if self._lanes:
             return True
         layers = list(map(hooked_layer, self._optimizers))
@@ -84,17 +88,29 @@ class BackgroundCopy:
             if (copy := me()) is not None:
                 copy.wait()
 
-        with torch.inference_mode(False):
-            slots = [torch.empty(_SLOT_BYTES, dtype=torch.uint8, device="cpu", pin_memory=True) for _ in range(_LANES)]
+        try:
+            with torch.inference_mode(False):
+                slots = [torch.empty(_SLOT_BYTES, dtype=torch.uint8, device="cpu", pin_memory=True) for _ in range(_LANES)]
+        except RuntimeError:
+            self._kinds.clear()
+            return False
         self._lanes = [(slot, torch.Stream(values.device)) for slot in slots]
         for layer in layers:
             weakref.finalize(self, layer.register_step_pre_hook(wait).remove)
         self._before_writes.append(wait)
         return True
 
-    def begin(self, pairs: Pairs) -> Callable[[], None]:
-        """Starts the copy. Returns a function for the writing job, which waits for the copy and raises unless it is right."""
-        sums = [checksums(values.detach()) for _, values in pairs.values()]
+    def begin(self, pairs: Pairs) -> Callable[[], None] | None:
+        """Starts the copy. Returns a function for the writing job, which waits for the copy and raises unless it is right.
+
+        If the GPU has no memory for the checksums, it makes the copy at once and returns None."""
+        self.seconds = 0.0
+        try:
+            sums = [checksums(values.detach()) for _, values in pairs.values()]
+        except torch.OutOfMemoryError:
+            for room, values in pairs.values():
+                room.copy_(values)
+            return None
         # This also waits for the step whose values the side streams will read.
         expected = torch.split(torch.cat(sums).cpu(), list(map(len, sums)))
         pieces = collections.deque(
@@ -116,8 +132,8 @@ class BackgroundCopy:
         if changed:
             # After a cancellation, the next snapshot can have overwritten the buffers.
             note_progress()
-            self._changing.update(changed)
-            raise ChangedDuringCopy(*changed)
+            self._kinds -= set(map(_kind_of, changed))
+            raise ChangedDuringCopy(f"the program has changed {changed[0]} while it was copied from the GPU")
 
     def wait(self) -> None:
         """Waits until the copy no longer uses the program's tensors and the snapshot's buffers."""

@@ -26,7 +26,9 @@ FORMAT = 1
 MODEL_FILE = "model.safetensors"
 FROZEN_FILE = re.compile(r"frozen-[0-9a-f]{32}\.safetensors")
 MANIFEST = re.compile(r"\d+-of-(\d+)\.json")
-_OURS = re.compile(r"\d+-of-\d+\.(json|safetensors)|[0-9a-f]{16}\.partial|probe")
+DISCARDED_FILE = "discarded"
+"""Marks an incomplete checkpoint whose files one process will never write."""
+_OURS = re.compile(r"\d+-of-\d+\.(json|safetensors)|[0-9a-f]{16}\.partial|probe|" + DISCARDED_FILE)
 """Matches the files that PCCL writes into a checkpoint's folder. PCCL removes no other files."""
 
 

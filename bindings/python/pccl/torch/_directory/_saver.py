@@ -234,7 +234,9 @@ class Saver:
         if self._is_time(status):
             self._objects.compare_replicas(self.team)
             with self.timer.copying(is_written=True):
-                taken = self._take(Stage.TRAINING, may_overlap=True)
+                # A copy in the background can be discarded, so a save that must succeed does not use it.
+                is_routine = not self.timer.schedule.is_ordered and self.timer.left_s() == math.inf
+                taken = self._take(Stage.TRAINING, may_overlap=is_routine and self._saved_model_step >= 0)
             if taken:
                 self._start(taken)
             else:
@@ -458,6 +460,10 @@ class Saver:
                     self._writer.write(folder, snapshot, exports=False)
                 self._await_other_export(snapshot)
             self._writer.write(folder, snapshot, exports=taken.is_end or self._exports is not False)
+        except ChangedDuringCopy:
+            with contextlib.suppress(OSError):
+                self._writer.discard(folder)
+            raise
         except Exception:
             with contextlib.suppress(Exception):
                 self.timer.turn.give_up()
@@ -484,6 +490,9 @@ class Saver:
             self.timer.tell(Copied(self.timer.schedule.blocked_s + self._background.seconds, is_written=False))
         if isinstance(job.error, FrozenChanged):
             self._objects.changing.update(job.error.args)
+        elif isinstance(job.error, ChangedDuringCopy):
+            _tell(f"a save is repeated after the next step, because {job.error}. Later saves copy such tensors at once")
+            self._taken = (0, 0)
         if isinstance(job.error, FrozenChanged | ChangedDuringCopy):
             self.timer.tell(Requested(by_operator=False))
         elif taken is not None and not isinstance(job.error, Cancelled):

@@ -13,8 +13,9 @@ import torch
 
 from ..._serving import _tell
 from . import _job
+from ._background_copy import ChangedDuringCopy
 from ._catalogue import Catalogue
-from ._checkpoint import MODEL_FILE, Checkpoint, Stage, pack_manifest, stem
+from ._checkpoint import DISCARDED_FILE, MODEL_FILE, Checkpoint, Stage, pack_manifest, stem
 from ._disk_space import DiskSpace, NoRefusal
 from ._export import export, present_model
 from ._shards import Shard
@@ -109,6 +110,12 @@ class Writer:
             if not any(one.folder != folder and one.progress >= snapshot.manifest["progress"] for one in catalogue.scan()):
                 raise
 
+    def discard(self, folder: str) -> None:
+        """Gives up a save before this process has written to `folder`. A file tells rank 0 not to wait for this process."""
+        self._failed = folder
+        if self._rank != 0:
+            self._store.write(f"{folder}/{DISCARDED_FILE}", lambda: [b"\n"], 1, folder)
+
     def _complete(self, checkpoint: Checkpoint, snapshot: Snapshot, exports: bool) -> None:
         """Removes old checkpoints, and then exports the model. The removal comes first because it frees space for the export."""
         catalogue = self._catalogue
@@ -187,5 +194,7 @@ class Writer:
         while (checkpoint := self._catalogue.open(folder)) is None:
             if self._processes == 1 or (waited_s := time.monotonic() - began) > limit_s:
                 raise Damaged(f"{folder} lacks the files of a process")
+            if DISCARDED_FILE in self._store.names(folder):
+                raise ChangedDuringCopy("another process has changed a tensor while it was copied from the GPU")
             time.sleep(min(0.01 + waited_s / 4, 1.0))
         return checkpoint

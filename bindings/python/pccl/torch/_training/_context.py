@@ -30,6 +30,10 @@ class Context:
     before_writes: list[Callable[[], None]] = field(default_factory=list)
     """The trainer calls these functions before each call that can write the parameters."""
 
+    def prepare_writes(self) -> None:
+        for wait in self.before_writes:
+            wait()
+
     @functools.cached_property
     def traits(self) -> Traits:
         return TRAITS[self.method]

@@ -391,6 +391,7 @@ class FollowingReplica(_Replica):
         self._status, self._phase, names, self._record, self._outcome, self._tensors.written = self._island.share_object(None)
         if outcome == _Outcome.CHANGED:
             self.caution.follow(self._status)
+            self.context.prepare_writes()
             # After such a step, this process's C++ trainer does not read the parameters.
             may_queue = is_step and self._keeps_own_steps and self._tensors.written is not None and not self._status.left
             try:

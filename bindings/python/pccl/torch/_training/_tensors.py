@@ -110,8 +110,7 @@ class Tensors:
             status = TrainerStatus._of(*call())
             self._copies.tend_frozen()
             return status
-        for wait in self._context.before_writes:
-            wait()
+        self._context.prepare_writes()
         iterates = self._context.iterates
         iterates.remember()
         # If the call fails, all tensors are written back, because it may have changed any of them.
