@@ -54,6 +54,18 @@ TEST(LaneSearch, StopsWhenTheLanesAreEnough) {
     EXPECT_EQ(path.run(1000).rbegin()->first, 4U);
 }
 
+TEST(LaneSearch, StartsFromTheLanesOfTheWorkers) {
+    LimitedPath path{.card = 16};
+    path.run(1);
+    path.search.use_at_least(8);
+    path.run(2);
+    EXPECT_GE(path.run(100).begin()->first, 16U);
+    path.card = 1;
+    const auto used = path.run(3000);
+    EXPECT_EQ(used.begin()->first, 8U);
+    EXPECT_GT(used.at(8), 2000);
+}
+
 TEST(LaneSearch, KeepsToItsLimit) {
     LimitedPath path{.card = 100, .most = 14};
     EXPECT_EQ(path.run(1000).rbegin()->first, 14U);

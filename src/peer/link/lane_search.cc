@@ -28,6 +28,15 @@ void LaneSearch::Pause::begin_longer(int shortest) {
     left_ = last_;
 }
 
+void LaneSearch::use_at_least(std::size_t lanes) {
+    if (lanes <= least_lanes_) return;
+    // The rate and the failed trials so far describe fewer lanes.
+    if (lanes > kept_lanes_) *this = {};
+    least_lanes_ = lanes;
+    kept_lanes_ = std::max(kept_lanes_, lanes);
+    lanes_ = std::max(lanes_, lanes);
+}
+
 void LaneSearch::observe(LaneMeasurement measured, std::size_t most) {
     if (state_ == State::steady) {
         kept_rate_ = std::max(measured.bytes_per_s, kFading * kept_rate_);
@@ -45,9 +54,9 @@ void LaneSearch::begin_trial(bool has_backlog, std::size_t most) {
     if (before_more_.is_over() && has_backlog && lanes_ < most) {
         state_ = State::tries_more;
         lanes_ = std::min(kLaneGrowth * lanes_, most);
-    } else if (before_fewer_.is_over() && lanes_ > 1) {
+    } else if (before_fewer_.is_over() && lanes_ > least_lanes_) {
         state_ = State::tries_fewer;
-        lanes_ = (lanes_ + 1) / 2;
+        lanes_ = std::max((lanes_ + 1) / 2, least_lanes_);
     }
 }
 

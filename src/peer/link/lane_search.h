@@ -25,6 +25,9 @@ public:
     /// Returns the number of lanes that the link should send over now.
     std::size_t lanes() const { return lanes_; }
 
+    /// Makes the search continue from at least this many lanes, which the link uses for another reason. No trial has fewer.
+    void use_at_least(std::size_t lanes);
+
     /// Takes a measurement that was made with lanes() lanes, and can change lanes(). No trial uses more than `most` lanes.
     void observe(LaneMeasurement measured, std::size_t most);
 
@@ -49,6 +52,7 @@ private:
 
     State state_ = State::steady;
     std::size_t lanes_ = 1;
+    std::size_t least_lanes_ = 1;
     /// The link uses this number of lanes outside of trials, and returns to it when a trial fails.
     std::size_t kept_lanes_ = 1;
     /// Trials are compared with this rate, the best recent one with `kept_lanes_` lanes, in bytes per second.

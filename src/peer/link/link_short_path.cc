@@ -63,6 +63,7 @@ void Link::dial_up_to(std::size_t lanes) {
 
 void Link::search_lanes(std::size_t most) {
     if (!up_ || closed_ || !searches_lanes()) return;
+    lane_search_.use_at_least(std::max(lanes_for_workers_, others_workers_));
     const std::size_t lanes = sending_lanes();
     if (std::exchange(measured_lanes_, lanes) != lanes) {
         backlog_meter_.restart(lanes);
