@@ -182,8 +182,9 @@ public:
     void give_up_after(Duration limit) {
         if (!closed_) pccl::give_up_after(socket_.native_handle(), limit);
     }
-    void limit_rate(std::uint64_t bytes_per_s) {
-        if (!closed_) pccl::limit_rate(socket_.native_handle(), bytes_per_s);
+    /// Calls a function of system/tcp_tuning.h with the socket and `value`, unless the lane is closed.
+    template <class Set, class Value> void tune(Set set, const Value &value) {
+        if (!closed_) set(socket_.native_handle(), value);
     }
 
     /// Stops using memory that belongs to `owner`: a partly sent payload is copied, and a partly received one is drained.

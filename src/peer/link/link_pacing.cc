@@ -23,6 +23,7 @@ void Link::tune(Time now) {
     sample.round_trip = Duration::max();
     LaneChoice::Work work;
     std::uint64_t outstanding = 0;
+    Duration least = round_trip_;
     for (const auto &lane : lanes_) {
         Pace &pace = paces_[lane.get()];
         pace.outstanding = lane->outstanding_bytes();
@@ -31,10 +32,21 @@ void Link::tune(Time now) {
         outstanding += pace.outstanding;
         sample.delivered += pace.delivered;
         if (!pace.rests) sample.round_trip = std::min(sample.round_trip, health ? health->round_trip : Duration(0));
+        if (health && health->least_round_trip > Duration(0)) least = std::min(least, health->least_round_trip);
         if (health) sample.resent += health->resent;
         if (health) work.busy_us += static_cast<std::uint64_t>(health->busy.count());
         if (health) work.held_up_us += static_cast<std::uint64_t>((health->receiver_limited + health->buffer_limited).count());
         resting_ = resting_ && pace.outstanding == 0;
+    }
+    // The handshake can have waited in a queue. Only on a direct path does the kernel see the whole round trip.
+    if (least < kLongPath && route_.way == wire::Way::direct) {
+        round_trip_ = least;
+        for (const auto &lane : lanes_) {
+            lane->tune(limit_rate, UINT64_MAX);
+            // With bbr, a short path whose connections are policed reaches only half of its rate.
+            lane->tune(tune_before_connecting, options_.congestion_control);
+        }
+        return kick();
     }
     compare_lanes(now);
     choose_lanes(work);
@@ -75,7 +87,7 @@ void Link::limit_lanes() {
     if (std::exchange(lane_limit_, each) == each && limited_lanes_ == lanes_.size()) return;
     limited_lanes_ = lanes_.size();
     for (const auto &lane : lanes_)
-        lane->limit_rate(each);
+        lane->tune(limit_rate, each);
 }
 
 void Link::choose_lanes(const LaneChoice::Work &work) {
