@@ -402,7 +402,8 @@ nb::tuple Trainer::step(std::optional<double> timeout, bool ends_round) {
 }
 
 nb::tuple Trainer::finish(std::optional<double> timeout, bool last_round) {
-    return reporting("pcclTrainerFinish", timeout, last_round ? pcclTrainerFinish : pccl::train::finish_without_last_round);
+    if (last_round) return reporting("pcclTrainerFinishWithLastRound", timeout, pcclTrainerFinishWithLastRound);
+    return reporting("pcclTrainerFinish", timeout, pccl::train::finish_without_last_round);
 }
 
 /// Takes no turn, so that a thread can watch a trainer that waits for peers.

@@ -196,7 +196,8 @@ class Island(OfThisProcess):
             direct = self._least_of_replicas(torch.tensor(direct, dtype=torch.int64, device="cpu")).bool().tolist()
         on_gpus = list(itertools.compress(tensors, direct))
         queues = may_queue and bool(on_gpus) and "cuda:nccl" in dist.get_backend_config(self._gpus)
-        for work in [dist.broadcast(tensor, self._leader, group=self._gpus, async_op=True) for tensor in on_gpus]:
+        works: list[Any] = [dist.broadcast(tensor, self._leader, group=self._gpus, async_op=True) for tensor in on_gpus]
+        for work in works:
             work.wait() if queues else self._settle(work)
         if not queues:
             _await_devices(on_gpus)  # the library reads them on streams of its own
