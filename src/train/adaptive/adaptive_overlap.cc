@@ -31,7 +31,6 @@ void AdaptiveTrainer::begin_queued_step() {
 /// Without `blocked_s`, the time of this step is no usual cost.
 void AdaptiveTrainer::end_queued_step(std::optional<double> blocked_s) {
     pace_.queued_step_ends(now());
-    if (!arithmetic_->queued_on()) return;
     overlap_->staging().call_after(arithmetic_->queued_on(), [pace = device_pace_, blocked_s] {
         pace->ended_at = std::chrono::steady_clock::now();
         if (blocked_s && pace->began_at != Clock::Time())

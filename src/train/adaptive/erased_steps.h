@@ -49,8 +49,7 @@ public:
     }
 
     /// Adds this peer's erased steps to `base`, the fragment's base values, so that a later sync sends them again. A large step
-    /// stays sent, because other peers' steps have cancelled it. Returns whether this or an earlier call
-    /// has kept any step.
+    /// stays sent, because other peers' steps have cancelled it. Returns whether this call or an earlier one has kept any step.
     bool keep(const StoredAverage &average, float *base) {
         std::array<float, kAdaptiveBlock> scratch{};
         for (const op::Span part : std::exchange(parts_, {})) {

@@ -120,9 +120,8 @@ void OverlappedSync::step_ahead(const Average &average, ErasedSteps &erased) {
     if (!is_sound || outcome_.was_late || !step_.compare_exchange_strong(allowed, Step::running)) return;
     const FloatMode mode;
     const Clock::Time start = owner_.collectives.clock().now();
-    const auto index = static_cast<std::size_t>(fragment_ - owner_.layout.fragments.data());
-    if (sync_.step_ahead(index, average)) {
-        erased.keep(sync_.averages()[index], owner_.state.base + fragment_->first);
+    if (sync_.step_ahead(index(), average)) {
+        erased.keep(sync_.averages()[index()], owner_.state.base + fragment_->first);
         prepare_correction();
     }
     outcome_.seconds += seconds_of(owner_.collectives.clock().now() - start);
@@ -163,7 +162,7 @@ bool OverlappedSync::hold() {
 OverlappedSync::Outcome OverlappedSync::end() {
     step_ = Step::cancelled;
     is_contributing_ = false;
-    if (!std::exchange(is_finite_, true)) flawed_ = static_cast<std::size_t>(fragment_ - owner_.layout.fragments.data());
+    if (!std::exchange(is_finite_, true)) flawed_ = index();
     if (correction_ == Correction::none) fragment_ = nullptr;
     return std::exchange(outcome_, {});
 }

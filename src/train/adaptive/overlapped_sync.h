@@ -78,6 +78,7 @@ private:
     void contribute(Contribution &c);
     bool subtract_from_base(std::size_t first, const float *values);
     void prepare_correction();
+    std::size_t index() const { return static_cast<std::size_t>(fragment_ - owner_.layout.fragments.data()); }
     /// Returns the pseudo-gradient's memory, as element 0 of a flat buffer.
     float *flat_steps() const { return sync_.pseudo_gradient_of(*fragment_) - fragment_->first; }
 

@@ -21,6 +21,10 @@ std::size_t aligned_bytes(const Parameter &parameter, std::size_t count) {
     return (count * parameter_bytes(parameter.type) + sizeof(float) - 1) / sizeof(float) * sizeof(float);
 }
 
+bool is_on_gpu(const Parameter &parameter, device::Place place) {
+    return !place.host() && parameter.place == place && !parameter.mover;
+}
+
 void warn_of_small_buffer(std::size_t bytes, std::size_t wanted_bytes) {
     const std::string lacking = bytes_text(static_cast<double>(wanted_bytes - bytes));
     pcclLogWarning(("the GPU has room for only " + bytes_text(static_cast<double>(bytes)) + " of the " +
@@ -34,10 +38,6 @@ void warn_of_small_buffer(std::size_t bytes, std::size_t wanted_bytes) {
 device::Place Staging::gpu() const {
     const auto first = std::ranges::find_if(parameters_, [](const Parameter &one) { return !one.mover && !one.place.host(); });
     return first == parameters_.end() ? device::Place{} : first->place;
-}
-
-bool Staging::is_on_gpu(const Parameter &parameter, device::Place place) const {
-    return !place.host() && parameter.place == place && !parameter.mover;
 }
 
 std::size_t Staging::wanted_bytes(const Layout &layout) const {
@@ -83,13 +83,14 @@ bool Staging::holds_all(const Layout &layout) const {
 
 void Staging::divide(const Fragment &fragment) {
     const device::Place place = memory_.empty() ? device::Place{} : device::place_of(memory_.data());
+    const bool has_buffer = place == gpu();
     parts_.clear();
     sources_.clear();
     staged_ = {fragment.first, 0, {}};
     std::size_t used = 0;
     for (Segment segment : fragment.segments) {
         const Parameter &parameter = parameters_[segment.parameter];
-        if (!is_on_gpu(parameter, place) || place != gpu()) break;
+        if (!has_buffer || !is_on_gpu(parameter, place)) break;
         const std::size_t room = (memory_.size() - used) / sizeof(float) * sizeof(float) / parameter_bytes(parameter.type);
         const bool is_cut = segment.count > room;
         segment.count = std::min(segment.count, room);

@@ -51,7 +51,6 @@ public:
 
 private:
     device::Place gpu() const;
-    bool is_on_gpu(const Parameter &parameter, device::Place place) const;
     void divide(const Fragment &fragment);
     Status open();
     Status make_pass(void *stream, const std::function<void(const Parameter &buffer, void *parameters)> &queue_part);

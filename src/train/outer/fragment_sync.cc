@@ -170,7 +170,7 @@ FragmentSync::Stepped FragmentSync::step(std::size_t index, const StepFactors &f
     } else {
         float *momentum = state_.momentum ? state_.momentum + fragment.first : nullptr;
         overflow = arithmetic.step(rule_, p, momentum, average.expand(), factors, fragment.count, out.squares);
-        if (source_ || &arithmetic != &arithmetic_) out.outcome = arithmetic.wait_for_own_work();
+        out.outcome = arithmetic.wait_for_own_work();
         if (!out.outcome) return out;
     }
     if (overflow != fragment.count) {
