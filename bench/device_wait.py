@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Measures how long AutoDiLoCo keeps a program's stream and thread waiting in a round, on the simulated device. Linux only.
+"""Measures how long a method keeps a program's stream and thread waiting in a round, on the simulated device. Linux only.
 
     PYTHONPATH=build/python build/venv/bin/python bench/device_wait.py 300
 
 The stream's time comes from the simulated clock of src/device/simulated/simulated_device.h, and the thread's time is real.
-A second peer has its parameters on the host and pauses, so that its averages run in the background.
+A second peer has its parameters on the host, and makes no changes to them.
 """
 
 from __future__ import annotations
@@ -23,25 +23,37 @@ import numpy as np
 
 import pccl
 from pccl import _pccl
-from pccl._enums import Method
+from pccl._enums import Method, OuterOptimizer
 from pccl._tensors import view
 
 LIBRARY = pathlib.Path(pccl.__file__).resolve().parents[2] / "lib/libpccl_simulated_device.so"
 TENSORS = 64
-SYNCS_PER_ROUND = 4
+STAGED_SHARE = 4
+"""The staging buffer holds one of this many parts of the model."""
+FIXED = {"sync_every": 16, "outer_optimizer": OuterOptimizer.AUTO}
+METHODS: dict[str, tuple[Method, dict[str, Any], int]] = {
+    "auto": (Method.AUTO_DILOCO, {}, 4),
+    "streaming": (Method.STREAMING_DILOCO, {**FIXED, "fragments": 4, "overlap_steps": 3}, 4),
+    "async": (Method.ASYNC_DILOCO, FIXED, 1),
+    "co2": (Method.CO2, FIXED, 1),
+}
+"""Each method has its settings, and the number of its syncs in a round."""
 OUTER_STEPS = 3
 """The place of that count in the trainer's status."""
 
 
-def trainer_of(communicator: pccl.Communicator, tensors: list[Any]) -> Any:
+def trainer_of(communicator: pccl.Communicator, name: str, tensors: list[Any]) -> Any:
     named = [(f"w{i}", view(tensor, "w", writable=True)) for i, tensor in enumerate(tensors)]
-    return _pccl.Trainer(communicator._communicator, Method.AUTO_DILOCO, named, {"min_peers": 2})
+    method, settings, _ = METHODS[name]
+    return _pccl.Trainer(communicator._communicator, method, named, {"min_peers": 2, **settings})
 
 
-def pause(address: str, count: int, ended: Any) -> None:
+def partner(address: str, name: str, count: int, ended: Any) -> None:
     with pccl.Communicator(address) as communicator:
-        trainer = trainer_of(communicator, [np.zeros(count, np.float32) for _ in range(TENSORS)])
+        trainer = trainer_of(communicator, name, [np.zeros(count, np.float32) for _ in range(TENSORS)])
         trainer.join(None)
+        while name != "auto" and not ended.is_set():
+            trainer.step(None)
         ended.wait()
         trainer.close()
 
@@ -49,15 +61,16 @@ def pause(address: str, count: int, ended: Any) -> None:
 class Program:
     """A program whose parameters are on the simulated device."""
 
-    def __init__(self, communicator: pccl.Communicator, count: int) -> None:
+    def __init__(self, communicator: pccl.Communicator, name: str, count: int) -> None:
         self.device = ctypes.CDLL(str(LIBRARY))
         self.device.pccl_sim_allocate.restype = ctypes.c_void_p
         self.device.pccl_sim_stream_create.restype = ctypes.c_void_p
         self.device.pccl_sim_stream_clock.restype = ctypes.c_double
         self.stream = ctypes.c_void_p(self.device.pccl_sim_stream_create())
         self.tensors = [self.zeros(count) for _ in range(TENSORS)]
-        self.trainer = trainer_of(communicator, self.tensors)
-        self.staging = view(self.zeros(count * TENSORS // SYNCS_PER_ROUND + TENSORS, "|u1"), "staging", writable=True)
+        self.trainer = trainer_of(communicator, name, self.tensors)
+        self.syncs_per_round = METHODS[name][2]
+        self.staging = view(self.zeros(count * TENSORS // STAGED_SHARE + TENSORS, "|u1"), "staging", writable=True)
 
     def zeros(self, count: int, typestr: str = "<f4") -> Any:
         """Returns an array on the device that has the bytes of `count` floats."""
@@ -94,7 +107,7 @@ class Program:
 
     def round(self, step_s: float) -> tuple[float, float, int]:
         """Returns the waits of the stream and of the thread in one round, and its steps."""
-        last = self.trainer.status()[OUTER_STEPS] + SYNCS_PER_ROUND
+        last = self.trainer.status()[OUTER_STEPS] + self.syncs_per_round
         before_s = self.stream_s()
         calls_s = []
         while self.trainer.status()[OUTER_STEPS] < last:
@@ -105,6 +118,7 @@ class Program:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("millions", type=int, help="of parameters")
+    parser.add_argument("--method", choices=METHODS, default="auto")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--step-s", type=float, default=0.3)
     options = parser.parse_args()
@@ -116,13 +130,13 @@ def main() -> None:
     with pccl.MasterNode("127.0.0.1:0") as master:
         master.run()
         ended = context.Event()
-        context.Process(target=pause, args=(master.join_string, count, ended), daemon=True).start()
+        context.Process(target=partner, args=(master.join_string, options.method, count, ended), daemon=True).start()
         with pccl.Communicator(master.join_string) as communicator:
-            program = Program(communicator, count)
+            program = Program(communicator, options.method, count)
             program.trainer.join(None)
             rounds = [program.round(options.step_s) for _ in range(2 + options.rounds)][2:]
+            ended.set()
             program.trainer.close()
-        ended.set()
     stream_s, thread_s, steps = map(statistics.median, zip(*rounds, strict=True))
     print(f"in a round of {steps:.0f} steps, the stream waits for {1e3 * stream_s:.1f} ms, and the thread {1e3 * thread_s:.1f}")
 

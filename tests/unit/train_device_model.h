@@ -130,6 +130,12 @@ public:
         }
         upload();
     }
+    /// Makes an element of the first tensor infinite.
+    void spoil(std::size_t element) {
+        const float infinity = std::numeric_limits<float>::infinity();
+        store(type_, &infinity, tensors_.front().raw.data() + element * parameter_bytes(type_), 1);
+        upload();
+    }
     void upload() {
         for (Tensor &tensor : tensors_) {
             if (tensor.on_device) {

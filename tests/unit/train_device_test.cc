@@ -19,6 +19,8 @@ struct Case {
     pcclDataType_t type = pcclFloat;
     std::vector<std::size_t> counts = {1000, 3, 77};
     bool state_on_device = true;  ///< whether the method can have its outer state on a device
+    /// An element of the first tensor that the first peer's fifth step makes infinite.
+    std::optional<std::size_t> flawed{};
 };
 
 struct Outcome {
@@ -53,6 +55,7 @@ std::vector<Outcome> train(const Case &c, Where where, int steps = 12) {
             for (int i = 0; i < steps && outcome; ++i) {
                 model.download();
                 model.descend(id);
+                if (c.flawed && id == 0 && i == 4) model.spoil(*c.flawed);
                 outcome = trainer->step(false);
                 model.download();
                 out.models.push_back(model.bytes());
@@ -84,10 +87,22 @@ TEST_P(TrainerOnDevice, HasTheBitsOfTheHost) {
 
 void automatic(pcclTrainerConfig_t &c) { c.outer_optimizer = pcclOuterAuto; }
 
+/// The staging buffer holds the first half of each of these two fragments.
+void streams_automatically(pcclTrainerConfig_t &c) {
+    c.outer_optimizer = pcclOuterAuto;
+    c.fragment_pattern = pcclFragmentsEven;
+}
+
 const Case kCases[] = {
     {"Auto", pcclMethodDiLoCo, automatic, pcclFloat, {9, 200'001, 77}},
     {"AutoCO2", pcclMethodCO2, automatic},
     {"AutoStreaming", pcclMethodStreamingDiLoCo, automatic, pcclBFloat16},
+    {"AutoStreamingOnThreads", pcclMethodStreamingDiLoCo, streams_automatically, pcclFloat, {2'300'001, 9}},
+    {"FlawInStagedPartOfFirst", pcclMethodStreamingDiLoCo, streams_automatically, pcclFloat, {1000}, true, 7},
+    {"FlawInRestOfFirst", pcclMethodStreamingDiLoCo, streams_automatically, pcclFloat, {1000}, true, 400},
+    {"FlawInStagedPartOfSecond", pcclMethodStreamingDiLoCo, streams_automatically, pcclFloat, {1000}, true, 600},
+    {"FlawInRestOfSecond", pcclMethodStreamingDiLoCo, streams_automatically, pcclFloat, {1000}, true, 900},
+    {"FlawInMix", pcclMethodStreamingDiLoCo, [](pcclTrainerConfig_t &) {}, pcclFloat, {1000, 1000}, true, 7},
     {"AutoSparse", pcclMethodSparse, automatic},
     {"DiLoCo", pcclMethodDiLoCo},
     {"DiLoCoOfHalves", pcclMethodDiLoCo, [](pcclTrainerConfig_t &c) { c.outer_optimizer = pcclOuterHeavyBall; }, pcclFloat16},
@@ -109,6 +124,18 @@ const Case kCases[] = {
      {9, 1'300'000, 5, 1'000'000, 1}},
 };
 INSTANTIATE_TEST_SUITE_P(Methods, TrainerOnDevice, testing::ValuesIn(kCases), [](const auto &each) { return each.param.name; });
+
+TEST(TrainerDevice, StreamingCrossesTheBusThreeTimesInARound) {
+    constexpr std::size_t kCount = 100'000;
+    const auto bytes_of = [](int steps) {
+        const auto crossed = [] { return pccl_sim_figure(pccl_sim_bytes_to_host) + pccl_sim_figure(pccl_sim_bytes_to_device); };
+        const std::uint64_t before = crossed();
+        train({"", pcclMethodStreamingDiLoCo, streams_automatically, pcclFloat, {kCount}}, Where::parameters, steps);
+        return crossed() - before;
+    };
+    bytes_of(6);  // the first use of the device is checked with copies
+    EXPECT_EQ(bytes_of(9) - bytes_of(6), kPeers * 3 * kCount * sizeof(float));
+}
 
 /// A trainer without peers, whose outer state follows its parameters.
 struct Alone {

@@ -38,8 +38,12 @@ public:
     virtual std::size_t subtract(const Fragment &fragment, const float *start, float *out) = 0;
     /// The first parameter that is not finite, as an element of the fragment; `fragment.count` if all are finite.
     virtual std::size_t first_not_finite(const Fragment &fragment) = 0;
-    /// parameters = own parameters + (1 - own) state
-    virtual void mix(const Fragment &fragment, const float *state, float own) = 0;
+    /// parameters = own parameters + (1 - own) state. Returns as first_not_finite() did before the call. The parameters are
+    /// undefined unless all were finite.
+    virtual std::size_t mix(const Fragment &fragment, const float *state, float own) = 0;
+    /// parameters = state - (from - parameters), which can overwrite `from`. Returns as subtract() does. The parameters are
+    /// undefined unless all is finite.
+    virtual std::size_t follow(const Fragment &fragment, float *from, const float *state);
     /// As subtract() from `base`, and then base = parameters.
     virtual std::size_t take_steps(const Fragment &fragment, float *base, float *out);
     /// parameters = state - (base - parameters). `base` moves as far as they do after rounding, so that parameters of 16 bits do
@@ -88,6 +92,8 @@ protected:
     const std::vector<Parameter> &parameters_;
 
 private:
+    std::size_t add_steps(const Fragment &fragment, float *from, const float *state);
+
     void *const stream_;
     void *queued_on_ = nullptr;
 };

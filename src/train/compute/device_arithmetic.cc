@@ -41,11 +41,13 @@ public:
         return first_not_finite(out, fragment.count);
     }
     std::size_t first_not_finite(const Fragment &fragment) override;
-    void mix(const Fragment &fragment, const float *state, float own) override {
+    std::size_t mix(const Fragment &fragment, const float *state, float own) override {
+        const std::size_t first = first_not_finite(fragment);
         each_segment(fragment, OuterCall::Op::mix, [&](OuterCall &call, const Segment &segment) {
             call.start = state + segment.flat;
             call.rate = own;
         });
+        return first;
     }
 
     void copy(const float *from, float *to, std::size_t count) override { queue_->copy(to, from, count * sizeof(float)); }

@@ -45,9 +45,12 @@ std::size_t Staging::wanted_bytes(const Layout &layout) const {
     std::size_t most = 0;
     for (const Fragment &fragment : layout.fragments) {
         std::size_t bytes = 0;
+        std::size_t room = layout.size / parts_of_model_;
         for (const Segment &segment : fragment.segments) {
             if (!is_on_gpu(parameters_[segment.parameter], place)) break;
-            bytes += aligned_bytes(parameters_[segment.parameter], segment.count);
+            const std::size_t count = std::min(segment.count, room);
+            bytes += aligned_bytes(parameters_[segment.parameter], count);
+            room -= count;
         }
         most = std::max(most, bytes);
     }

@@ -17,10 +17,12 @@ namespace pccl::train {
 /// Holds a copy of one fragment's parameters, and later their correction, in the parameters' own types.
 class Staging {
 public:
-    /// `parameters` must outlive this object. `state` is the place of the outer state.
-    Staging(const std::vector<Parameter> &parameters, device::Place state) : parameters_(parameters), state_(state) {}
+    /// `parameters` must outlive this object. `state` is the place of the outer state. The buffer has room for at most one of
+    /// `parts` equal parts of the model.
+    Staging(const std::vector<Parameter> &parameters, device::Place state, std::size_t parts = 1)
+        : parameters_(parameters), state_(state), parts_of_model_(parts) {}
 
-    /// Returns the size of a buffer that holds any fragment's parameters on the GPU.
+    /// Returns the size of a buffer that holds any fragment's parameters on the GPU, up to that limit.
     std::size_t wanted_bytes(const Layout &layout) const;
     /// Makes later passes use this memory, which must outlive this object. From then on, this object allocates none.
     void lend(std::span<std::byte> memory);
@@ -57,6 +59,7 @@ private:
 
     const std::vector<Parameter> &parameters_;
     const device::Place state_;
+    const std::size_t parts_of_model_;
     bool is_lent_ = false;
     /// The size that reserve() has last tried to allocate.
     std::size_t tried_bytes_ = 0;

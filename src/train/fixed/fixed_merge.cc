@@ -40,9 +40,13 @@ void FixedTrainer::merge(const Fragment &fragment) {
     if (method_.merge == Merge::keep_unsent) return keep_unsent(fragment);
     const bool mixes = method_.merge == Merge::mix;
     const float own = mixes ? config_.mixing : 0.0F;
-    if (mixes && not_finite_in(fragment) != kAllFinite) return heal(fragment);
-    if (own == 0.0F) return publish(fragment);
-    arithmetic_->mix(fragment, state_.parameters, own);
+    if (own == 0.0F) return mixes ? replace(fragment) : publish(fragment);
+    if (arithmetic_->mix(fragment, state_.parameters, own) != fragment.count) heal(fragment);
+}
+
+/// Gives the program the outer parameters of a fragment, and those of the other fragments if its own are not finite.
+void FixedTrainer::replace(const Fragment &fragment) {
+    not_finite_in(fragment) == kAllFinite ? publish(fragment) : heal(fragment);
 }
 
 /// Applies an average, and leaves the inner steps since the contribution in the parameters. The pseudo-gradient's memory takes
@@ -51,14 +55,13 @@ Status FixedTrainer::carry(const Fragment &fragment, bool has_average) {
     float *const own = sync_->pseudo_gradient_of(fragment);
     arithmetic_->overlay(own, own, state_.parameters + fragment.first, own, 1.0F, 0.0F, fragment.count);
     if (has_average) PCCL_TRY(apply(index_of(fragment)));
+    float *const sent = own - fragment.first;  // the outer parameters precede this buffer in one block
     if (is_absent())
         arithmetic_->copy(own, state_.base + fragment.first, fragment.count);
-    else if (not_finite_in(fragment) != kAllFinite)
-        heal(fragment);
     else if (health_.was_outlier())
-        publish(fragment);
-    else
-        follow(fragment, own - fragment.first);  // the outer parameters precede this buffer in one block
+        replace(fragment);
+    else if (arithmetic_->follow(fragment, sent, state_.parameters) != fragment.count)
+        heal(fragment);
     return {};
 }
 
@@ -97,17 +100,13 @@ void FixedTrainer::restart(const Fragment &fragment) {
 }
 
 /// Moves the program's parameters by the distance from `from` to the start point, so that its own steps stay in them. `from` is
-/// element 0 of a flat buffer, whose fragment is overwritten.
+/// element 0 of a flat buffer, whose fragment can be overwritten.
 void FixedTrainer::follow(const Fragment &fragment, float *from, const float *start) {
     if (!start) start = state_.start ? state_.start : state_.parameters;
-    float *const own = from + fragment.first;
-    const std::size_t first = arithmetic_->subtract(fragment, from, own);
-    if (first != fragment.count) {
-        health_.set_replaced(index_of(fragment), first);
-        return arithmetic_->store(fragment, start);
-    }
-    arithmetic_->overlay(own, own, start + fragment.first, own, 1.0F, 0.0F, fragment.count);  // start - own
-    arithmetic_->store(fragment, from);
+    const std::size_t first = arithmetic_->follow(fragment, from, start);
+    if (first == fragment.count) return;
+    health_.set_replaced(index_of(fragment), first);
+    arithmetic_->store(fragment, start);
 }
 
 /// Called when parameters of the fragment to merge are not finite. The next inner step would spread that to all fragments, so all
@@ -126,8 +125,11 @@ void FixedTrainer::heal(const Fragment &merged) {
 /// The program is back.
 Status FixedTrainer::return_to_run() {
     PCCL_TRY(participation_.take_missed_outcome());
-    for (const std::size_t index : participation_.take_unmerged())
-        arithmetic_->mix(layout_.fragments[index], state_.base, config_.mixing);
+    for (const std::size_t index : participation_.take_unmerged()) {
+        const Fragment &fragment = layout_.fragments[index];
+        // A failed mix leaves undefined values, in which follow() might not find the flaw.
+        if (not_finite_in(fragment) == kAllFinite) arithmetic_->mix(fragment, state_.base, config_.mixing);
+    }
     for (const Fragment &fragment : layout_.fragments)
         follow(fragment, state_.base);
     return {};

@@ -100,7 +100,7 @@ Status FixedTrainer::carry_out(const fixed::EndDelayedRound &, Answer &) {
         PCCL_TRY(collect_earliest(has_average));
         if (health_.was_outlier()) publish(fragment, state_.start);  // this round began at the outlier, so its steps are dropped
     }
-    take_pseudo_gradient(fragment);
+    PCCL_TRY(take_pseudo_gradient(fragment));
     const auto step = has_average ? apply(0, !state_.start && !admission_.synchronizes_again()) : FragmentSync::OuterStepResult{};
     PCCL_TRY(step);
     if (admission_.synchronizes_again()) PCCL_TRY(resynchronize());
@@ -110,9 +110,9 @@ Status FixedTrainer::carry_out(const fixed::EndDelayedRound &, Answer &) {
 
 Status FixedTrainer::carry_out(const fixed::Launch &effect, Answer &answer) {
     sync_->claim(effect.fragment, membership_->world());
-    if (!effect.enters && !method_.is_delayed()) take_pseudo_gradient(layout_.fragments[effect.fragment]);
-    const std::uint64_t round_steps = schedule_.round_steps();
     Contribution c;
+    if (!effect.enters && !method_.is_delayed()) PCCL_TRY(take_pseudo_gradient(layout_.fragments[effect.fragment], &c));
+    const std::uint64_t round_steps = schedule_.round_steps();
     c.quantization = config_.quantization;
     c.weighted = config_.weighted;
     c.weight = weight_given_ ? weight_ : static_cast<double>(round_steps);
@@ -191,26 +191,41 @@ void FixedTrainer::announce() {
     if (attendance_ && participation_.waits()) attendance_->arrive(schedule_.rounds().ending());
 }
 
+/// The delayed methods need the pseudo-gradient at once, for the start of their next round.
+bool FixedTrainer::stages_contributions() const {
+    return method_.is_overlapped() && config_.overlap_steps != 0 && state_.one_fragment && place_.host();
+}
+
 /// A pseudo-gradient that is not finite is replaced by zeros. It then affects neither the other peers nor the start of this
-/// peer's next round.
-void FixedTrainer::take_pseudo_gradient(const Fragment &fragment) {
+/// peer's next round. If `c` is given, its average can compute a part of the pseudo-gradient in the background.
+Status FixedTrainer::take_pseudo_gradient(const Fragment &fragment, Contribution *c) {
     float *const out = sync_->pseudo_gradient_of(fragment);
     const bool computes = sync_->computes_difference(membership_->world());
-    if (is_absent()) return computes ? void() : arithmetic_->zero(out, fragment.count);
-    const float *start = state_.start ? state_.start : state_.parameters;
-    health_.end_round(index_of(fragment));
-    if (computes) return;
-    if (health_.not_finite() == kAllFinite) {
-        const std::size_t first = arithmetic_->subtract(fragment, start, out);
-        if (first != fragment.count) health_.found_not_finite(first);
+    if (!is_absent()) health_.end_round(index_of(fragment));
+    if (computes) return {};
+    if (!is_absent() && health_.not_finite() == kAllFinite) {
+        const bool stages = c && stages_contributions() && !sync_->has_pending() && !are_on_host(parameters_);
+        if (stages) PCCL_TRY(staged_.take(fragment, config_.stream, *c));
+        const Fragment &rest = stages ? staged_.rest() : fragment;
+        const std::size_t skipped = rest.first - fragment.first;
+        const std::size_t first = arithmetic_->subtract(rest, state_.start ? state_.start : state_.parameters, out + skipped);
+        if (first != rest.count) health_.found_not_finite(skipped + first);
     }
-    if (health_.not_finite() != kAllFinite) arithmetic_->zero(out, fragment.count);
+    if (is_absent() || health_.not_finite() != kAllFinite) arithmetic_->zero(out, fragment.count);
+    return {};
+}
+
+/// A step of these methods needs results of the GPU, so it is never queued.
+Trainer::Queueing FixedTrainer::queue_on(void *, std::optional<std::span<std::byte>> buffer) {
+    if (buffer) staged_.lend(*buffer);
+    return {false, stages_contributions() ? staged_.wanted_bytes() : 0};
 }
 
 Status FixedTrainer::collect_earliest(bool &has_average) {
     const bool is_dropped = schedule_.pending().front().is_dropped;
     FragmentSync::Collected collected;
     Status outcome = collect(collected, stands_in());
+    if (outcome) outcome = staged_.status();
     const Average &average = collected.average;
     feed(average.outcome ? fixed::Collected{average.average_s, average.step_s, average.world} : fixed::Collected{});
     if (!average.outcome) return outcome;

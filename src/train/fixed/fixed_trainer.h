@@ -2,6 +2,7 @@
 #pragma once
 
 #include "train/fixed/loss_of_defaults.h"
+#include "train/fixed/staged_difference.h"
 #include "train/outer/outer_trainer.h"
 #include "train/schedule/fixed_schedule.h"
 
@@ -15,6 +16,7 @@ public:
     ~FixedTrainer() override { end_threads(); }
 
     bool is_due() override { return participation_.answer(own_presence() >= Presence::called || is_scheduled()); }
+    Queueing queue_on(void *stream, std::optional<std::span<std::byte>> buffer) override;
 
 private:
     using Answer = std::optional<fixed::Input>;
@@ -69,7 +71,8 @@ private:
     Status carry_out(const fixed::AskForEnd &effect, Answer &answer);
 
     bool is_scheduled() const { return !method_.is_local() && schedule_.is_next_step_due(); }
-    void take_pseudo_gradient(const Fragment &fragment);
+    bool stages_contributions() const;
+    Status take_pseudo_gradient(const Fragment &fragment, Contribution *c = nullptr);
     Status collect_earliest(bool &has_average);
     Status resynchronize();
     void restart_from_outer_state();
@@ -77,6 +80,7 @@ private:
     // These functions set the program's parameters after an outer step. They are defined in fixed_merge.cc.
     Status apply_and_merge();
     void merge(const Fragment &fragment);
+    void replace(const Fragment &fragment);
     Status carry(const Fragment &fragment, bool has_average);
     Status replace_guess(const Fragment &fragment, bool has_average);
     void keep_unsent(const Fragment &fragment);
@@ -104,6 +108,7 @@ private:
     double average_s_ = 0.0;
     /// The weight of this peer's last contribution.
     double last_weight_ = 0.0;
+    StagedDifference staged_{parameters_, layout_, state_};
     LossOfDefaults loss_of_defaults_{config_};
     /// The pending average of each fragment, as a tensor of the shared state. It is empty outside resume_pending().
     std::vector<PendingRecord> shared_pending_;

@@ -60,6 +60,10 @@ class QueuedSteps:
             queues, _ = library.queue_on(_current_stream(tensor), self._staging)
         return bool(queues)
 
+    def lend_staging(self, library: _pccl.Trainer) -> None:
+        """Gives the staging buffer to a method whose steps are never queued."""
+        self._queue_on(library, self._model.trained[0].memory)
+
     @contextlib.contextmanager
     def around_call(self, library: _pccl.Trainer) -> Iterator[None]:
         """Lets the C++ trainer queue its work on PyTorch's current stream during the `with` block.
