@@ -324,7 +324,11 @@ def only_queues(emulator, rank, master, fault, file):
     if not rank and fault == "none":
         waits, copies, syncs = zip(*steps[60:], strict=True)  # the first syncs are checked for overwriting masters
         print(f"{len(waits)} steps, {syncs[-1] - syncs[0]} syncs: {sum(waits)} waits, {sum(copies)} copies")
-        assert sum(waits) <= (syncs[-1] - syncs[0]) // 4, "only an outer step that follows a merge at once may wait"
+        # The merge's kernel is audited whenever its launches have doubled, and an audit makes eight waits.
+        audits = sum(count >= 8 for count in waits)
+        assert audits <= 2, waits
+        others = sum(waits) - 8 * audits
+        assert others <= (syncs[-1] - syncs[0]) // 4, "only an outer step that follows a merge at once may wait"
         assert 0 in copies and 0 < sum(copies) <= 3 * (syncs[-1] - syncs[0] + 2)
 
 
