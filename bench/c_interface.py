@@ -30,9 +30,9 @@ class ReduceDescriptor(ctypes.Structure):
 
 
 class CInterface:
-    """A communicator of libpccl with two members."""
+    """A communicator of libpccl. Its messages go to one other member."""
 
-    def __init__(self, master: str) -> None:
+    def __init__(self, master: str, peers: int = 2) -> None:
         self.library = ctypes.CDLL(str(LIBRARY))
         self.library.pcclGetLastError.restype = ctypes.c_char_p
         self.comm = ctypes.c_void_p()
@@ -44,13 +44,14 @@ class CInterface:
         self.call("pcclCreateCommunicatorWithConfig", config, ctypes.byref(self.comm))
         self.call("pcclConnect", self.comm)
         own = ctypes.create_string_buffer(64)
-        members = ctypes.create_string_buffer(128)
+        members = ctypes.create_string_buffer(peers * ID_BYTES)
         count = ctypes.c_size_t()
-        while self.call("pcclGetMembers", self.comm, members, ctypes.c_size_t(2), ctypes.byref(count), None) or count.value < 2:
+        room = ctypes.c_size_t(peers)
+        while self.call("pcclGetMembers", self.comm, members, room, ctypes.byref(count), None) or count.value < peers:
             self.call("pcclUpdateTopology", self.comm)
         self.call("pcclGetPeerId", self.comm, own)
-        size = ID_BYTES
-        self.other = members.raw[size : 2 * size] if members.raw[:size] == own.raw[:size] else members.raw[:size]
+        self.members = [members.raw[i * ID_BYTES : (i + 1) * ID_BYTES] for i in range(peers)]
+        self.other = next(member for member in self.members if member != own.raw[:ID_BYTES])
 
     def call(self, name: str, *arguments: object) -> int:
         if result := int(getattr(self.library, name)(*arguments)):

@@ -24,10 +24,7 @@ CARD_MBIT = 800
 CONNECTION_MBIT = 100
 UNCOMPRESSED = ("--compression", "off")
 Table = tuple[list[str], list[Any]]
-
-
-def start_on(host: int, words: list[str], **popen: Any) -> subprocess.Popen[str]:
-    return subprocess.Popen([*hosts.on(host), *words], **popen)
+start_on = hosts.Lab().start
 
 
 def iperf3_gbits() -> float:
@@ -101,7 +98,7 @@ def ring_order(context: Any) -> Table:
 
             def sample(fixed: str, *options: str, network: Any = network) -> Any:
                 with unittest.mock.patch.dict(os.environ, PCCL_FIXED_ORDER=fixed):
-                    return wide_area.pccl(network, context.build, [size], 3, ("-w", 3, *UNCOMPRESSED, *options))[size]
+                    return wide_area.pccl(network, context.build, [size], 3, ("-w", 8, *UNCOMPRESSED, *options))[size]
 
             turns = {
                 "order of joining": functools.partial(sample, "1"),

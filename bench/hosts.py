@@ -29,6 +29,13 @@ def on(host: int | str) -> list[str]:
     return ["ip", "netns", "exec", f"{os.environ[VARIABLE]}{host}"]
 
 
+class Lab:
+    """Starts a Child of processes.py on a host."""
+
+    def start(self, host: int, command: list[str], **popen: Any) -> subprocess.Popen[str]:
+        return subprocess.Popen([*on(host), *command], **popen)
+
+
 def enter(host: int) -> None:
     with open(f"/run/netns/{os.environ[VARIABLE]}{host}") as space:
         if ctypes.CDLL(None).setns(space.fileno(), 0) != 0:
