@@ -128,7 +128,7 @@ PCCL_EXPORT pcclResult_t pcclAllGatherAsync(const void *sendbuff, void *recvbuff
  *
  * @param[in]  sendbuff    `descriptor->count` elements at the root; ignored elsewhere. Unchanged after a failure.
  * @param[out] recvbuff    Room for as many elements. At the root it is `sendbuff`, or must not overlap it. Undefined after a
- * failure, except at a root that passes `sendbuff`.
+ * failure, except at a root that passes `sendbuff`, and with `options->keep_recvbuff`.
  * @param[in]  descriptor  `op` is ignored. If quantized, the buffer is rounded once, and the root receives the rounded values
  * too.
  * @param[in]  root        The id of a member, from pcclGetPeerId or pcclGetMembers (pccl/exchange.h). The same at every member.

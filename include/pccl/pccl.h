@@ -275,6 +275,9 @@ typedef struct pcclReduceOptions_t {
      * overlaps no other buffer. The library owns them as long as the buffers. Both NULL: the communicator keeps the errors. */
     const void *residual;
     void *next_residual; /**< see `residual` */
+    /** pcclBroadcast in host memory: a failure leaves `recvbuff` unchanged at this member, unless it is the root. That needs
+     * memory for a copy of the buffer. Members may differ in this option. */
+    bool keep_recvbuff;
 } pcclReduceOptions_t;
 
 /** A report on the execution of one operation. */

@@ -186,6 +186,7 @@ Result<ParsedReduce> parse_reduce(const pcclReduceDescriptor_t *descriptor, cons
     }
     request.spec.on_peer_loss = static_cast<op::LossPolicy>(how->on_peer_loss);
     request.check_finite = how->check_finite;
+    parsed.keeps_recvbuff = how->keep_recvbuff;
     request.spec.membership = how->membership;
     request.factor = how->factor;
     if (request.factor != 1 && (!op::is_float(request.spec.type) || d.op != pcclSum)) {

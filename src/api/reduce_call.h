@@ -15,6 +15,8 @@ namespace pccl::api {
 struct ParsedReduce {
     Tag tag;
     peer::ReduceRequest request;
+    /// The caller has set `keep_recvbuff`, which only a broadcast uses.
+    bool keeps_recvbuff = false;
 };
 
 /// Parses an operation on a whole buffer and leaves its buffers unset. A `descriptor` of NULL is an error; `options` of NULL are

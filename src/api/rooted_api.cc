@@ -33,6 +33,9 @@ Result<ParsedReduce> rooted(op::Collective collective, const void *send, void *r
     if (sends && !send) return invalid("sendbuff is NULL");
     if (receives && !recv) return invalid("recvbuff is NULL");
     PCCL_TRY(set_buffers(request, sends ? send : nullptr, receives ? recv : nullptr));
+    request.keeps_recv = parsed->keeps_recvbuff && !is_root && receives;
+    if (request.keeps_recv && !request.use.place.host())
+        return invalid("options->keep_recvbuff is set, which buffers on a device do not support. Receive into a second buffer");
     return parsed;
 }
 

@@ -19,9 +19,6 @@ using namespace protocol;
 
 namespace {
 
-/// An operation up to this size sends all its input when it starts, so its launch need not wake the I/O thread.
-constexpr std::size_t kSentAtOnce = std::size_t{32} << 10;
-
 /// Why an operation that requires finite elements must fail; empty if all are finite.
 std::string not_finite(const ReduceRequest &request) {
     const op::Span inputs = request.inputs();
@@ -98,6 +95,7 @@ CallPtr Runtime::reduce(Tag tag, const ReduceRequest &request, bool waits, std::
     }
     own.streams = request.streams;
     own.expendable = request.expendable;
+    own.keeps_recv = request.keeps_recv;
     own.makes_links = request.makes_links;
     own.sparse = request.sparse;
     own.sparse_on_device = request.sparse_on_device;
@@ -113,7 +111,8 @@ CallPtr Runtime::reduce(Tag tag, const ReduceRequest &request, bool waits, std::
             return call;
         }
     }
-    if (!own.device && !(own.streams && own.sparse) && (waits || own.send.bytes() + own.recv.bytes() <= 2 * kSentAtOnce)) {
+    // A small operation sends its input when it starts, so its launch need not wake the I/O thread.
+    if (!own.device && !(own.streams && own.sparse) && (waits || own.is_small())) {
         record_caller();
         const CallId id{next_call_++};
         const auto start = [&] {

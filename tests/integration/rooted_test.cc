@@ -99,6 +99,33 @@ TEST_F(Rooted, EveryRootSizeAndAlgorithm) {
     }
 }
 
+/// The last member never calls, so the broadcast fails after its data has reached the root's successor.
+TEST_F(Rooted, FailedBroadcastRestoresAKeptBuffer) {
+    sites = {"a", "a", "b", "b"};
+    for (const pcclReduceAlgorithm_t algorithm :
+         {pcclAlgorithmRing, pcclAlgorithmOneHop, pcclAlgorithmTree, pcclAlgorithmHierarchical}) {
+        comms.clear();
+        join(4);
+        const tools::Case what{pcclFloat, pcclSum, {}, 50'001, 4, 0};
+        const pcclPeerId_t root = id(0);
+        const auto d = describe(what);
+        auto options = by(algorithm);
+        options.keep_recvbuff = true;
+        std::vector<Bytes> buffers{input(what, 0), input(what, 1), input(what, 2)};
+        std::vector<pcclAsyncReduceOp_t> handles(buffers.size());
+        for (std::size_t i = buffers.size(); i-- > 0;) {
+            ASSERT_EQ(pcclBroadcastAsync(buffers[i].data(), buffers[i].data(), &d, &root, &options, comms[i].get(), &handles[i]),
+                      pcclSuccess);
+        }
+        std::this_thread::sleep_for(std::chrono::milliseconds(200));  // no call shows how much data has arrived
+        ASSERT_EQ(pcclAbort(comms[0].get()), pcclSuccess);
+        for (std::size_t i = 0; i < buffers.size(); ++i) {
+            EXPECT_NE(pcclAwaitAsyncReduce(&handles[i], nullptr), pcclSuccess);
+            EXPECT_TRUE(buffers[i] == input(what, i)) << "peer " << i << ", algorithm " << algorithm;
+        }
+    }
+}
+
 TEST_F(Rooted, EveryRootOfSeveralSites) {
     sites = {"a", "b", "a", "c", "b", "a"};
     join(6);

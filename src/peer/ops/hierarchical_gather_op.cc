@@ -15,7 +15,7 @@ HierarchicalGatherOp::HierarchicalGatherOp(OpId id, ReduceRequest &request, std:
                                            const std::vector<PeerId> &ring, std::size_t rank,
                                            const collective::HierarchicalPlan &plan, BufferPool &pool, LinkTable &links)
     : Operation(id, request, spec_hash, ring), rank_(rank), plan_(plan), pool_(pool), links_(links), members_(ring.size()),
-      held_(plan.chunks()) {
+      held_(plan.chunks()), saved_(plan.chunks()) {
     for (std::size_t chunk = 0; chunk < plan_.chunks(); ++chunk) {
         if (plan_.owner(chunk) != rank) continue;
         own_.push_back(chunk);
@@ -42,9 +42,16 @@ const char *HierarchicalGatherOp::reject_reason(PeerId from, const FrameHeader &
     return header.bytes == payload_bytes(header.chunk()) ? nullptr : "a chunk of the wrong length";
 }
 
+UndoLog::Copy HierarchicalGatherOp::save_later(std::size_t chunk) {
+    if (!request_.keeps_recv || saved_[chunk]) return {};
+    saved_[chunk] = true;
+    return request_.save_later(plan_.chunk(chunk));
+}
+
 Intake HierarchicalGatherOp::prepare_receive(const FrameHeader &header) {
     if (device_) return Intake::take(device_->room_to_receive(header));
     if (quantized()) return Intake::take(pool_.get(header.bytes));
+    save_later(header.chunk())();
     return {Intake::Action::take, request_.output(plan_.chunk(header.chunk()).begin), nullptr, this, ""};
 }
 
@@ -58,7 +65,11 @@ Received HierarchicalGatherOp::receive(const FrameHeader &header, std::byte *pay
     } else if (payload == request_.output(span.begin)) {
         --missing_;
     } else {
-        work.run([this, span, payload, keep] { store_received(span, payload); }, [this] { --missing_; });
+        const auto store = [this, span, payload, keep, save = save_later(header.chunk())] {
+            save();
+            store_received(span, payload);
+        };
+        work.run(store, [this] { --missing_; });
     }
     return finished() ? Received::last : Received::part;
 }

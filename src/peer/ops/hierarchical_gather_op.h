@@ -45,6 +45,7 @@ private:
 
     bool sends(std::size_t chunk, std::size_t to) const { return to != rank_ && plan_.source(chunk, to) == rank_; }
     std::size_t payload_bytes(std::size_t chunk) const;
+    [[nodiscard]] UndoLog::Copy save_later(std::size_t chunk);
     void start_chunk();
     void pass_on(std::size_t chunk, const std::byte *payload, const Buffer &keep, std::uint64_t checksum);
 
@@ -55,6 +56,7 @@ private:
     LinkTable &links_;
     std::vector<Member> members_;  ///< by rank
     std::vector<bool> held_;       ///< by chunk: it has arrived here, or has been started
+    std::vector<bool> saved_;      ///< by chunk: its earlier content is in the undo log
     std::deque<std::size_t> own_;  ///< own chunks that have not been started
     std::size_t reading_ = 0;      ///< own chunks that a device is reading
     std::size_t missing_ = 0;      ///< chunks of others that are not in the receive buffer

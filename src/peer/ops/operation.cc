@@ -52,7 +52,7 @@ void Operation::use_device(BufferPool &pool, bool saves) {
 void Operation::suspend_for_repair() {
     if (request_.device)
         request_.device->put_back();
-    else if (request_.in_place())
+    else
         request_.undo.put_back();
     request_.finals.clear();
 }

@@ -76,6 +76,7 @@ struct ReduceRequest {
 
     op::Streams *streams = nullptr;  ///< takes results and can make the input, in place of `send`; or null
     bool expendable = false;         ///< in place on a device: the caller does not need its input after a failure
+    bool keeps_recv = false;         ///< a failure restores `recv`, although that holds no input
     bool attended = false;           ///< it is small, and its call returns only when it has ended
 
     bool makes_input() const { return streams && streams->makes_input(); }
@@ -130,6 +131,7 @@ struct ReduceRequest {
     /// The elements whose input the result overwrites. Their input is copied to `undo` first. Without a reduction and without
     /// quantization the result is equal to the input, so nothing needs a copy.
     op::Span overwritten() const {
+        if (keeps_recv) return outputs();
         const bool changes = spec.combines() || spec.quantized();
         return !in_place() || !changes ? op::Span{} : spec.has_own_part() ? own_part : covered(op::Extent::whole);
     }
@@ -163,12 +165,12 @@ struct ReduceRequest {
 
     std::shared_ptr<DeviceWork> device;  ///< null: the buffers are in host memory
 
-    bool overlaps_itself() const { return !in_place() && send.overlaps(recv); }
+    bool overlaps_itself() const {
+        return !in_place() && send.overlaps(recv) && any_written([this](ConstBufferView memory) { return reads(memory); });
+    }
     BuffersInUse::Buffers buffers() const { return {{send, callers_residual}, {recv, callers_next_residual}}; }
     /// True if one request writes memory that the other one reads or writes.
-    bool overlaps(const ReduceRequest &o) const {
-        return uses(o.recv) || uses(o.callers_next_residual) || o.uses(recv) || o.uses(callers_next_residual);
-    }
+    bool overlaps(const ReduceRequest &o) const { return uses_result_of(o) || o.uses_result_of(*this); }
 
     /// The engine sets it when it has accepted the buffers. Null: nobody waits for that.
     std::atomic<bool> *accepted = nullptr;
@@ -188,9 +190,24 @@ struct ReduceRequest {
     std::uint64_t tx_before_loss = 0;  ///< `tx_bytes` at the first loss
 
 private:
+    /// An exchange uses only its parts of a buffer, so other memory can lie between them.
+    template <class Test> bool any_part(ConstBufferView buffer, const Parts &parts, const Test &test) const {
+        if (!spec.exchanges()) return test(buffer);
+        return std::ranges::any_of(parts, [&](const Part &part) {
+            return part.span.count > 0 &&
+                   test(ConstBufferView(buffer.read(in_bytes(part.span.begin)), in_bytes(part.span.count)));
+        });
+    }
+    template <class Test> bool any_written(const Test &test) const { return any_part(recv, receives, test); }
+    bool reads(ConstBufferView memory) const {
+        return any_part(send, sends, [memory](ConstBufferView part) { return part.overlaps(memory); });
+    }
     bool uses(ConstBufferView memory) const {
-        return memory.overlaps(send) || memory.overlaps(recv) || memory.overlaps(callers_residual) ||
-               memory.overlaps(callers_next_residual);
+        return reads(memory) || any_written([memory](ConstBufferView part) { return part.overlaps(memory); }) ||
+               memory.overlaps(callers_residual) || memory.overlaps(callers_next_residual);
+    }
+    bool uses_result_of(const ReduceRequest &other) const {
+        return other.any_written([this](ConstBufferView part) { return uses(part); }) || uses(other.callers_next_residual);
     }
     static op::Span up_to_end_of(const Parts &parts) {
         std::size_t end = 0;

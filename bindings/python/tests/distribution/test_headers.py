@@ -76,7 +76,7 @@ STRUCTS = {
         lambda: parameters(pccl.Communicator.all_reduce) | fields(pccl.QuantizationOptions),
         {"quantization_block": "block", "quantization_scale": "scale"},
         # The backend of torch.distributed and the trainers use these. A tensor is scaled in one line.
-        {"struct_size", "membership", "factor", "residual", "next_residual"},
+        {"struct_size", "membership", "factor", "residual", "next_residual", "keep_recvbuff"},
     ),
     "pcclCommConfig_t": (
         lambda: parameters(pccl.Communicator),

@@ -98,7 +98,17 @@ def test_asynchronous_calls_give_the_results_of_their_order() -> None:
 
 
 def _asynchronous_calls(rank: int, store: Any) -> None:
-    for check in (_barrier, _one_buffer, _one_buffer_in_one_call, _strides, _modes, _callbacks, _late_callback, _power_sgd):
+    for check in (
+        _barrier,
+        _one_buffer,
+        _one_buffer_in_one_call,
+        _strides,
+        _large_lists,
+        _modes,
+        _callbacks,
+        _late_callback,
+        _power_sgd,
+    ):
         check(rank, dist.PrefixStore(check.__name__, store))
     _held_call_times_out(rank, store)
 
@@ -171,6 +181,34 @@ def _strides(rank: int, store: Any) -> None:
     expanded = torch.ones(1).expand(3) if rank == 0 else torch.zeros(3)
     dist.broadcast(expanded, 0)
     assert expanded.tolist() == [1, 1, 1]
+
+
+def _large_lists(rank: int, store: Any) -> None:
+    """The library uses large tensors of a list in their places, although other tensors lie between them."""
+    count = 1 << 15
+
+    def laid_out(*values: float) -> list[Any]:
+        return list(torch.tensor(values).repeat_interleave(count).split(count))
+
+    def firsts(tensors: list[Any]) -> list[float]:
+        assert all(bool((tensor == tensor[0]).all()) for tensor in tensors)
+        return [float(tensor[0]) for tensor in tensors]
+
+    parts = laid_out(1.0, 0.0, 5.0, 2.0)
+    between = dist.all_reduce(parts[2], async_op=True)
+    dist.scatter(parts[1], [parts[3], parts[0]] if rank == 0 else None, 0)
+    between.wait()
+    assert firsts(parts) == [1, 2 - rank, 10, 2]
+
+    parts = laid_out(0.0, 3.0 + rank, 0.0)
+    dist.gather(parts[1], [parts[2], parts[0]] if rank == 1 else None, 1)
+    assert firsts(parts) == ([4, 4, 3] if rank == 1 else [0, 3, 0])
+
+    parts = laid_out(10.0 * rank, 0.0, 10.0 * rank + 1, 0.0)
+    dist.all_to_all([parts[3], parts[1]], [parts[0], parts[2]])
+    assert firsts(parts)[1::2] == [10 + rank, rank]
+    dist.all_to_all([parts[2], parts[0]], [parts[0], parts[2]])  # These outputs overwrite the inputs.
+    assert firsts(parts)[0::2] == [10 + rank, rank]
 
 
 def _modes(rank: int, store: Any) -> None:

@@ -9,6 +9,7 @@
 #include <torch/csrc/distributed/c10d/PrefixStore.hpp>
 
 #include "call.h"
+#include "lists.h"
 
 namespace pccl_torch {
 
@@ -31,28 +32,6 @@ std::string new_handle() {
     while (name.size() < kHandleBytes)
         name += "0123456789abcdef"[random() % 16];
     return name;
-}
-
-bool all_have(const std::vector<at::Tensor> &tensors, std::int64_t elements) {
-    return std::ranges::all_of(tensors, [&](const at::Tensor &tensor) { return tensor.numel() == elements; });
-}
-
-/// Copies consecutive parts of a flat tensor to tensors.
-void copy_parts(const at::Tensor &flat, const std::vector<at::Tensor> &to) {
-    std::int64_t at = 0;
-    for (const at::Tensor &tensor : to) {
-        tensor.copy_(flat.narrow(0, at, tensor.numel()).view(tensor.sizes()));
-        at += tensor.numel();
-    }
-}
-
-at::Tensor flat_like(const at::Tensor &like, std::int64_t elements) { return at::empty({elements}, like.options()); }
-
-at::Tensor flattened(const std::vector<at::Tensor> &tensors) {
-    std::vector<at::Tensor> flat;
-    for (const at::Tensor &tensor : tensors)
-        flat.push_back(tensor.reshape({-1}));
-    return plain(at::cat(flat));
 }
 
 }  // namespace
@@ -189,10 +168,12 @@ Backend::WorkPtr Backend::broadcast(Tensors &tensors, const c10d::BroadcastOptio
     return start(c10d::OpType::BROADCAST, "pccl:broadcast", tensors, tensors, options.timeout, [=](Call &call) {
         if (!call.group() || tensor.numel() == 0) return call.compare_empty();
         // After a failure, a survivor can become the root, so its tensor must not be a mixture.
-        const at::Tensor buffer = options.rootRank == call.rank ? call.source(tensor) : call.apart(tensor);
+        const bool is_root = options.rootRank == call.rank;
+        const at::Tensor buffer = is_root ? call.source(tensor) : tensor.is_cpu() ? call.contiguous(tensor) : call.apart(tensor);
         const pcclPeerId_t root = call.group()->id_of(static_cast<int>(options.rootRank));
-        call.make(buffer, movable(buffer), count_of(buffer), pcclSum, [&](const auto &descriptor, const auto &how, auto &handle) {
-            void *const data = options.rootRank == call.rank ? call.read(buffer) : call.written(buffer);
+        call.make(buffer, movable(buffer), count_of(buffer), pcclSum, [&](const auto &descriptor, auto how, auto &handle) {
+            void *const data = is_root ? call.read(buffer) : call.written(buffer);
+            how.keep_recvbuff = tensor.is_cpu() && buffer.is_same(tensor);
             return pcclBroadcastAsync(data, data, &descriptor, &root, &how, call.group()->comm(), &handle);
         });
     });
@@ -342,20 +323,14 @@ Backend::WorkPtr Backend::gather(TensorLists &outputs, Tensors &inputs, const c1
         c10d::OpType::GATHER, "pccl:gather", inputs, is_root ? outputs.front() : Tensors{}, options.timeout, [=](Call &call) {
             const at::Tensor from = call.source(input);
             const Elements elements = movable(from);
-            at::Tensor flat;
-            if (is_root) {
-                const Tensors to = outputs.front();
-                TORCH_CHECK(all_have(to, input.numel()), "pccl: the outputs of a gather need the size of the input");
-                flat = flat_like(input, input.numel() * call.ranks);
-                call.keep(flat);
-                call.after([flat, to] { copy_parts(flat, to); });
-            }
-            if (!call.group()) return Call::copy_here(flat, from);
-            const auto parts = call.equal_parts(count_of(from), elements.each);
+            TORCH_CHECK(!is_root || all_have(outputs.front(), input.numel()),
+                        "pccl: the outputs of a gather need the size of the input");
+            if (!call.group()) return copy_parts(from.clone().view({-1}), outputs.front());
+            const Listed to = is_root ? to_receive(call, outputs.front(), {from}) : Listed{};
             const pcclPeerId_t root = call.group()->id_of(static_cast<int>(options.rootRank));
             call.make(from, elements, count_of(from), pcclSum, [&](const auto &descriptor, const auto &how, auto &handle) {
-                return pcclGatherAsync(call.read(from), is_root ? call.written(flat) : nullptr, parts.data(), parts.size(),
-                                       &descriptor, &root, &how, call.group()->comm(), &handle);
+                return pcclGatherAsync(call.read(from), to.buffer, to.parts.data(), to.parts.size(), &descriptor, &root, &how,
+                                       call.group()->comm(), &handle);
             });
         });
 }
@@ -367,21 +342,16 @@ Backend::WorkPtr Backend::scatter(Tensors &outputs, TensorLists &inputs, const c
                 "pccl: pass one input tensor for each of the ", getSize(), " ranks at the root, and none elsewhere");
     return start(c10d::OpType::SCATTER, "pccl:scatter", is_root ? inputs.front() : outputs, outputs, options.timeout,
                  [=](Call &call) {
-                     at::Tensor flat;
-                     if (is_root) {
-                         TORCH_CHECK(all_have(inputs.front(), output.numel()),
-                                     "pccl: the inputs of a scatter need the size of the output");
-                         flat = flattened(inputs.front());
-                         call.keep(flat);
-                     }
+                     TORCH_CHECK(!is_root || all_have(inputs.front(), output.numel()),
+                                 "pccl: the inputs of a scatter need the size of the output");
                      const at::Tensor to = call.contiguous(output);
-                     if (!call.group()) return Call::copy_here(to, flat);
+                     if (!call.group()) return Call::copy_here(to, flattened(inputs.front()));
                      const Elements elements = movable(to);
-                     const auto parts = call.equal_parts(count_of(to), elements.each);
+                     const Listed from = is_root ? to_send(call, inputs.front(), to, is_apart(to, inputs.front())) : Listed{};
                      const pcclPeerId_t root = call.group()->id_of(static_cast<int>(options.rootRank));
                      call.make(to, elements, count_of(to), pcclSum, [&](const auto &descriptor, const auto &how, auto &handle) {
-                         return pcclScatterAsync(is_root ? call.read(flat) : nullptr, call.written(to), parts.data(),
-                                                 parts.size(), &descriptor, &root, &how, call.group()->comm(), &handle);
+                         return pcclScatterAsync(from.buffer, call.written(to), from.parts.data(), from.parts.size(), &descriptor,
+                                                 &root, &how, call.group()->comm(), &handle);
                      });
                  });
 }
@@ -461,18 +431,17 @@ Backend::WorkPtr Backend::alltoall(Tensors &outputs, Tensors &inputs, const c10d
     TORCH_CHECK(outputs.size() == size && inputs.size() == size, "pccl: pass one input and one output for each of the ", size,
                 " ranks");
     return start(c10d::OpType::ALLTOALL, "pccl:all_to_all", inputs, outputs, options.timeout, [=](Call &call) {
-        std::vector<std::size_t> out, in;
-        std::int64_t total = 0;
         for (std::size_t i = 0; i < size; ++i) {
             TORCH_CHECK(outputs[i].scalar_type() == inputs[0].scalar_type() && inputs[i].scalar_type() == inputs[0].scalar_type(),
                         "pccl: give all tensors of an all-to-all the same type");
-            out.push_back(count_of(outputs[i]));
-            in.push_back(count_of(inputs[i]));
-            total += outputs[i].numel();
         }
-        const at::Tensor flat = flat_like(inputs[0], total);
-        call.all_to_all(flat, flattened(inputs), out, in);
-        call.after([flat, to = outputs] { copy_parts(flat, to); });
+        if (!call.group()) return copy_parts(flattened(inputs), outputs);
+        const Listed from = to_send(call, inputs, inputs[0], true);
+        const Listed to = to_receive(call, outputs, inputs);
+        call.make(inputs[0], movable(inputs[0]), 1, pcclSum, [&](const auto &descriptor, const auto &how, auto &handle) {
+            return pcclAllToAllAsync(from.buffer, to.buffer, from.parts.data(), to.parts.data(), size, &descriptor, &how,
+                                     call.group()->comm(), &handle);
+        });
     });
 }
 

@@ -39,6 +39,7 @@ struct GroupOptions : c10d::Backend::Options {
 class Backend final : public c10d::Backend {
 public:
     using WorkPtr = c10::intrusive_ptr<c10d::Work>;
+    struct Call;  ///< one call of a collective, while it is launched
     using Tensors = std::vector<at::Tensor>;
     using TensorLists = std::vector<std::vector<at::Tensor>>;
 
@@ -103,8 +104,6 @@ public:
     WorkPtr recvAnysource(Tensors &tensors, int tag) override;
 
 private:
-    struct Call;  ///< one call of a collective, while it is launched
-
     /// Launches with `launch(call)`, and returns the handle.
     template <class Launch>
     WorkPtr start(c10d::OpType type, const char *title, const Tensors &inputs, const Tensors &outputs,
