@@ -180,6 +180,16 @@ bool hierarchical_saves(const op::OperationSpec &spec, std::size_t members, bool
     return us < ring.us(spec, path) && !(direct && crossing_of_direct(members, sites).us(spec, path) < us);
 }
 
+/// A ring sends partial sums of 16-bit floats as float32, which is a third more bytes among four members. One-hop gives the same
+/// bits without them, but it also uses the paths that a ring avoids. So it is chosen only among a few members of one site.
+bool ring_widens(const op::OperationSpec &spec, std::size_t members, const Path &path, const Sites &sites) {
+    constexpr std::size_t kMostMembers = 16;
+    const bool is_wider = op::size_of(op::accumulator(spec.type, spec.op)) > op::size_of(spec.type);
+    return is_wider && spec.has(op::Phase::reduce_to_owner) && !spec.rooted() && !spec.quantized() &&
+           spec.on_peer_loss == op::LossPolicy::retry && members > 2 && members <= kMostMembers && !is_long(path) &&
+           number_of(sites) == 1;
+}
+
 Algorithm best(const op::OperationSpec &spec, std::size_t members, bool full_mesh, const Path &path, const Sites &sites) {
     if (hierarchical_works(spec, members, full_mesh, sites) && hierarchical_saves(spec, members, full_mesh, path, sites))
         return Algorithm::hierarchical;
@@ -197,6 +207,7 @@ Algorithm best(const op::OperationSpec &spec, std::size_t members, bool full_mes
     // hop, and the ring does not round the owner's contribution.
     const bool rounded_at_hops = op::error_grows_by_hop(spec.quantization) && spec.has(op::Phase::reduce_to_owner);
     if (rounded_at_hops && members > 2) return Algorithm::one_hop;
+    if (ring_widens(spec, members, path, sites)) return Algorithm::one_hop;
     return one_hop_saves(spec, members, path) ? Algorithm::one_hop : Algorithm::ring;
 }
 

@@ -36,6 +36,15 @@ TEST(Algorithm, SmallAllReducesTakeOneOrTwoHopsIfAllAreConnected) {
     EXPECT_EQ(choose(floats(1), 257), Algorithm::tree);
 }
 
+TEST(Algorithm, NearSumsOfHalvesAvoidWidePartialSums) {
+    auto halves = floats(1 << 24);
+    halves.type = op::Type::bf16;
+    EXPECT_EQ(choose(halves), Algorithm::one_hop);
+    EXPECT_EQ(choose(halves, 2), Algorithm::ring);
+    EXPECT_EQ(choose(halves, 17), Algorithm::ring);
+    EXPECT_EQ(choose_algorithm(halves, 4, true, {20'000}), Algorithm::ring);
+}
+
 TEST(Algorithm, SmallReduceScattersAndAllGathersTakeOneHop) {
     for (const auto collective : {op::Collective::reduce_scatter, op::Collective::all_gather}) {
         const auto part = [&](std::size_t count, Algorithm asked = Algorithm::automatic) {
