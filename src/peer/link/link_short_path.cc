@@ -87,10 +87,10 @@ void Link::search_lanes(std::size_t most) {
     if (lane_search_.lanes() > lanes_.size()) want_lanes(lane_search_.lanes());
 }
 
-/// Small calls stay on the first lane, which the other end reads without its event loop (near_lanes.h). Large frames take the
-/// lanes in turn, because one lane could otherwise take all the frames that a ring has in flight.
+/// Small calls stay on the first lane, which the other end reads without its event loop (near_lanes.h). Beside a large call,
+/// all frames take the lanes in turn, because one lane could otherwise take all the frames that a ring has in flight.
 void Link::kick_on_short_path() {
-    if (producers_.empty() || producers_.has_small()) {
+    if (!producers_.has_large()) {
         Lane &first = *lanes_.front();
         first.kick();
         if (closed_ || !(first.backlogged() || first.has_job())) return;

@@ -63,7 +63,7 @@ public:
         return most;
     }
 
-    bool has_small() const { return small_ > 0; }
+    bool has_large() const { return small_ < places_.size(); }
     bool spreads() const { return !spreading_.empty(); }
     std::uint64_t bytes_left(const Link &link) const {
         std::uint64_t bytes = 0;
