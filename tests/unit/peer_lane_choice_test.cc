@@ -46,6 +46,17 @@ TEST_F(EightLanes, AreJudgedWhileHalfOfThemRest) {
     EXPECT_EQ(choice.in_use(), 4u);
 }
 
+TEST(LaneChoice, HalvesManyLanesBeforeThePathIsKnown) {
+    LaneChoice many(16, false);
+    EXPECT_FALSE(many.observe(false, {100'000, 0, 1 << 20}));
+    EXPECT_EQ(many.in_use(), 16u);
+    EXPECT_FALSE(many.observe(false, {200'000, 0, 4 << 20}));
+    EXPECT_FALSE(many.observe(false, {10'000'000, 1'000'000, 100 << 20})) << "the buffers still grow";
+    EXPECT_EQ(many.in_use(), 8u);
+    EXPECT_TRUE(many.observe(false, {20'000'000, 9'000'000, 200 << 20}));
+    EXPECT_EQ(many.in_use(), 16u);
+}
+
 TEST(LaneChoice, KeepsTheNumberThatTheUserSet) {
     LaneChoice fixed(16, true);
     EXPECT_FALSE(fixed.observe(true, {10'000'000, 0}));

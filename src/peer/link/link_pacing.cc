@@ -49,6 +49,7 @@ void Link::tune(Time now) {
         return kick();
     }
     compare_lanes(now);
+    work.delivered = sample.delivered;
     choose_lanes(work);
     sample.backlogged = std::ranges::all_of(lanes_, [&](const auto &lane) {
         const Pace &pace = paces_[lane.get()];
