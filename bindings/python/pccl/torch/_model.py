@@ -27,6 +27,7 @@ from ._base._torch_private import await_gathers, buffers_of, children_of, has_ov
 Choice = Union[bool, str, Callable[[str], bool]]
 
 # Names under which torch.compile, FSDP and activation checkpointing insert a module. Names of tensors leave them out.
+_GLANCED_TENSORS = 32
 _WRAPPERS = frozenset(("_orig_mod", "_fsdp_wrapped_module", "_checkpoint_wrapped_module"))
 
 _UNSHARE = "Register it with persistent=False if it is a cache, or leave it out with share_buffers"
@@ -457,6 +458,7 @@ class Model:
         for mirror in self.given:
             mirror.replace = self._replace_buffer
         self._glances: list[tuple[dict[str, Any], str, torch.Tensor, bool, torch.dtype]] = []
+        self._next_glance = 0
         self._prepare_glances()
 
     def _can_thaw(self, mirror: Mirror) -> bool:
@@ -527,8 +529,12 @@ class Model:
         return lines if self.root is None else [*lines, self._wanted.line(), *self.options]
 
     def glance(self) -> None:
-        """Checks cheaply whether the parameters are still the same objects. Calls `refresh` if one was replaced, frozen or made trainable."""
-        for held, attribute, parameter, trained, dtype in self._glances:
+        """Checks whether the next few parameters are still the same objects. Calls `refresh` if one was replaced, frozen or made trainable.
+
+        A step that uses the parameters checks all of them, so this only lets the trainer notice a change sooner."""
+        first = self._next_glance if self._next_glance < len(self._glances) else 0
+        self._next_glance = first + _GLANCED_TENSORS
+        for held, attribute, parameter, trained, dtype in self._glances[first : self._next_glance]:
             if held.get(attribute) is not parameter or parameter.requires_grad is not trained or parameter.dtype is not dtype:
                 self.refresh()
                 break

@@ -104,6 +104,7 @@ def test_graph_does_not_capture_the_warm_up(monkeypatch):
     weight.grad, optimizer = torch.ones(1), torch.optim.SGD([weight], 1.0)
     _step_rates.StepRates([optimizer], 4)
     optimizer.step()
+    monkeypatch.setattr(torch.cuda, "is_initialized", lambda: True)
     monkeypatch.setattr(torch.cuda, "is_current_stream_capturing", lambda: True)
     optimizer.step()
     assert weight.item() == -1.25

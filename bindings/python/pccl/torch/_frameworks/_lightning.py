@@ -10,6 +10,7 @@ import importlib
 import importlib.util
 import math
 import sys
+import time
 from collections.abc import Callable
 from dataclasses import replace
 from fractions import Fraction
@@ -20,6 +21,7 @@ from ..._serving import _tell
 from .._base._launcher import lacks_best_model, refusal
 from .._base._termination import is_under_runner, leave_on_signal
 from .._loop._data_order import DataOrder, is_plain, restores_place
+from .._loop._participant import Participant
 from .._state import _state_bytes
 from .._training import _entry
 from .._training._record import StopCause
@@ -38,6 +40,8 @@ from ._lightning_replay import BatchHooks
 from ._lightning_steps import Follower, accumulation, epochs_in, optimizer_steps, unfreezers
 from ._patches import Applied, replaced
 from ._saves import warn_of_kept
+
+_METRICS_EVERY_S = 1.0
 
 # Lightning is imported through `importlib`, because a type checker would need minutes to read it.
 # Lightning has two package names, and a Trainer before 2.6 refuses callbacks of the other package. So the base class derives from
@@ -137,6 +141,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         """The Trainer's `min_epochs` and `min_steps`, which `_stop` clears to end the training, and `teardown` restores."""
         self._early_orders: list[DataOrder] = []
         self._patches = Applied()
+        self._next_metrics_at = 0.0
         self._deferred_restore: Callable[[], None] | None = None
         self._run_follower: Follower | None = None
         self._run_best: Best | None = None
@@ -417,6 +422,16 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         if self.participant is not None and not self.participant.in_run:
             optimizer.zero_grad()
 
+    def _log_metrics(self, trainer: Any, pl_module: Any, peer: Participant, skipped_steps: int) -> None:
+        """Lightning's `log` is slow, so this calls it only for a logger's rows, at the end of an epoch, and once a second."""
+        is_last = peer.done or trainer.is_last_batch
+        if not (is_last or private.writes_log(trainer, skipped_steps) or time.monotonic() >= self._next_metrics_at):
+            return
+        self._next_metrics_at = time.monotonic() + _METRICS_EVERY_S
+        for name, value in peer.metrics().items():
+            is_shown = name in ("pccl/samples_per_s", "pccl/time_left_s")
+            pl_module.log(name, float(value), is_shown, bool(trainer.loggers), on_step=True, on_epoch=False, batch_size=1)
+
     def on_train_batch_end(self, trainer: Any, pl_module: Any, outputs: Any, *batch: Any) -> None:
         peer = self.participant
         follower = self._run_follower
@@ -438,9 +453,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         if self._averages and peer.done:
             self._synchronize(trainer)
         self._finish_if_over(trainer)
-        for name, value in peer.metrics().items():
-            is_shown = name in ("pccl/samples_per_s", "pccl/time_left_s")
-            pl_module.log(name, float(value), is_shown, bool(trainer.loggers), on_step=True, on_epoch=False, batch_size=1)
+        self._log_metrics(trainer, pl_module, peer, skipped.steps)
         if skips_in_epochs:
             counts_epochs = trainer.enable_validation or any(one.interval == "epoch" for one in trainer.lr_scheduler_configs)
             # The peers synchronize at the end of each epoch, because a slower peer's loop cannot skip steps across that end.

@@ -224,11 +224,21 @@ def move_to(trainer: Any, epoch: int, batch: int, batches_in_all: int) -> None:
     loop.epoch_loop.update_restart_stage()
 
 
+def _skips_log(trainer: Any, steps: int) -> bool:
+    every = trainer.log_every_n_steps
+    return bool(every and trainer.fit_loop.epoch_loop._batches_that_stepped % every < steps)
+
+
+def writes_log(trainer: Any, skipped_steps: int) -> bool:
+    """Returns whether the loggers get a row for the present step, or for one of the steps that it has skipped."""
+    return bool(trainer.loggers and (trainer._logger_connector.should_update_logs or _skips_log(trainer, skipped_steps)))
+
+
 def log_skipped(trainer: Any, steps: int) -> None:
     """Writes the last row of the log that was due in the last `steps` steps, with the metrics of the present batch."""
     every = trainer.log_every_n_steps
     step = trainer.fit_loop.epoch_loop._batches_that_stepped
-    if every and step % every < steps:
+    if _skips_log(trainer, steps):
         connector = trainer._logger_connector
         metrics = {"epoch": trainer.current_epoch, **connector.metrics["log"]}
         connector.log_metrics(metrics, step=None if "step" in metrics else step - step % every - 1)

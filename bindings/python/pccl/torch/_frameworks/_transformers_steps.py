@@ -226,6 +226,6 @@ class Follower:
         self._replayer.replay(calls, owners, make)
         state.global_step, state.epoch = present
         vars(control).update(dict.fromkeys(requested, True))
-        if calls:
-            # A hook can add to the gradient of its step, and a skipped step has no update that would clear it.
+        if calls and not all(type(one).__module__.startswith("transformers.") for one in owners):
+            # A program's hook can add to the gradient of its step, and a skipped step has no update that would clear it.
             self._trainer.model.zero_grad()

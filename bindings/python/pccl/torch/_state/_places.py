@@ -3,19 +3,32 @@ steps."""
 
 from __future__ import annotations
 
+import operator
+from collections.abc import Callable
 from typing import Any
 
 import torch
 
-from .._model import Model, _await_devices
+from .._base._torch_private import buffers_of, parameters_of
+from .._model import Mirror, Model, _await_devices
 
 _QUICK_CALLS = 15
 """The number of calls that get only the quick check between two full searches of the model. Only a full search finds a module
 that was added or replaced."""
 
 
-def _place_of(tensor: torch.Tensor) -> tuple[Any, ...]:
-    return tensor.data_ptr(), tensor.shape, tensor.stride(), tensor.dtype, tensor.requires_grad
+_FACTS: tuple[Callable[[torch.Tensor], Any], ...] = (
+    torch.Tensor.data_ptr,
+    torch.Tensor.stride,
+    *map(operator.attrgetter, ("shape", "dtype", "requires_grad")),
+)
+"""These functions describe the place of a tensor. Each is mapped over all tensors, which runs no Python code for a tensor."""
+
+
+def _holder_of(mirror: Mirror) -> dict[str, Any]:
+    if mirror.holder is None:
+        return {mirror.attribute: mirror.tensor}
+    return (buffers_of if mirror.kind == "buffer" else parameters_of)(mirror.holder)
 
 
 class Places:
@@ -24,7 +37,11 @@ class Places:
     def __init__(self, model: Model) -> None:
         self._model = model
         self._calls_left = 0
-        self._places: list[tuple[Any, str, torch.Tensor, tuple[Any, ...]]] = []
+        self._tensors: list[torch.Tensor] = []
+        self._facts: list[list[Any]] = []
+        self._holders: list[dict[str, Any]] = []
+        """For each tensor, the dictionary in which its module holds it."""
+        self._attributes: list[str] = []
         self._one_per_device: list[torch.Tensor] = []
 
     def forget(self) -> None:
@@ -38,7 +55,10 @@ class Places:
         plain = (torch.Tensor, torch.nn.Parameter)
         if self._model.thawing or any(one.staged or one.detached or type(one.tensor) not in plain for one in mirrors):
             return
-        self._places = [(one.holder, one.attribute, one.tensor, _place_of(one.tensor)) for one in mirrors]
+        self._tensors = [one.tensor for one in mirrors]
+        self._facts = [list(map(fact, self._tensors)) for fact in _FACTS]
+        self._holders = list(map(_holder_of, mirrors))
+        self._attributes = [one.attribute for one in mirrors]
         self._one_per_device = list({one.memory.device: one.memory for one in mirrors}.values())
         self._calls_left = _QUICK_CALLS
 
@@ -49,9 +69,13 @@ class Places:
         self._calls_left -= 1
         if self._calls_left < 0:
             return False
-        for holder, attribute, tensor, place in self._places:
-            if (holder is not None and getattr(holder, attribute, None) is not tensor) or _place_of(tensor) != place:
+        try:
+            if not all(map(operator.is_, map(operator.getitem, self._holders, self._attributes), self._tensors)):
                 return False
+        except KeyError:
+            return False
+        if any(list(map(fact, self._tensors)) != known for fact, known in zip(_FACTS, self._facts, strict=True)):
+            return False
         if not self._model.is_queued:
             _await_devices(self._one_per_device)
         return True

@@ -31,11 +31,7 @@ skips fewer steps in a row."""
 def is_captured() -> bool:
     """Returns whether a CUDA graph is being captured. The rate must not be changed then, because the graph would keep it for
     ever."""
-    try:
-        return bool(torch.cuda.is_current_stream_capturing())
-    # The error means that this build of PyTorch has no CUDA.
-    except RuntimeError:
-        return False
+    return bool(torch.cuda.is_initialized() and torch.cuda.is_current_stream_capturing())  # type: ignore[no-untyped-call]
 
 
 def can_scale(optimizer: Any) -> bool:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import dataclasses
+import functools
+import itertools
 from dataclasses import dataclass
 from typing import Any
 
@@ -122,9 +125,21 @@ class TrainerStatus:
 
     @classmethod
     def _of(cls, events: int, *fields: Any) -> TrainerStatus:
-        flags: dict[str, Any] = {name: bool(events & bit) for name, bit in _pccl.trainer_events.items()}
-        later = dict(zip(_AFTER_FLAGS, fields[-len(_AFTER_FLAGS) :], strict=True))
-        return cls(*fields[: -len(later)], **flags | later)
+        # Each step makes several of these, and the constructor of a frozen dataclass is slow.
+        status = object.__new__(cls)
+        vars(status).update(_with_flags(events))
+        vars(status).update(zip(_REPORTED, fields, strict=True))
+        return status
+
+
+_DEFAULTS = {field.name: field.default for field in dataclasses.fields(TrainerStatus)}
+_REPORTED = (*itertools.takewhile(lambda name: name not in _pccl.trainer_events, _DEFAULTS), *_AFTER_FLAGS)
+"""The names of the values that the C++ trainer reports after its events, in their order."""
+
+
+@functools.cache
+def _with_flags(events: int) -> dict[str, Any]:
+    return _DEFAULTS | {name: bool(events & bit) for name, bit in _pccl.trainer_events.items()}
 
 
 # Pickles contain this path, and `torch.serialization.add_safe_globals` compares it with the path in a file.
