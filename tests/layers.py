@@ -52,7 +52,7 @@ LARGEST_CLASSES = {
     ("src/protocol/master.h", "Master"): (56, 218),
     ("src/train/trainer.h", "Trainer"): (61, 197),
     ("src/protocol/peer.h", "Peer"): (70, 139),
-    ("src/peer/link/link.h", "Link"): (66, 91),
+    ("src/peer/link/link.h", "Link"): (65, 91),
     ("src/peer/link/lane.h", "Lane"): (66, 85),
     ("src/peer/runtime.h", "Runtime"): (51, 98),
     ("src/train/adaptive/adaptive_trainer.h", "AdaptiveTrainer"): (28, 99),

@@ -378,8 +378,10 @@ void Runtime::report_self(Time now) {
 void Runtime::report_rates(Time now) {
     if (keeps_order_ || !master_.welcomed()) return;
     links_.for_each([&](Link &link) {
-        if (const auto mbit_per_s = link.take_rate(now))
-            send_to_master(wire::LinkRate{link.other(), static_cast<std::uint32_t>(std::min(*mbit_per_s * 1000, 4e9))});
+        const auto rate = link.take_rate(now);
+        if (!rate) return;
+        const auto kbit_per_s = static_cast<std::uint32_t>(std::min(rate->mbit_per_s * 1000, 4e9));
+        send_to_master(wire::LinkRate{link.other(), kbit_per_s, rate->is_limit});
     });
 }
 

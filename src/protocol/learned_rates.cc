@@ -9,13 +9,16 @@ namespace {
 /// A link that has become slower is known as such after one to two periods.
 constexpr Duration kPeriod = std::chrono::minutes(5);
 constexpr double kSlowFactor = 4;  ///< as between sites
+/// Another ring must promise this many times the rate. A smaller difference can be noise.
+constexpr double kLeastRingGain = 1.5;
 
 }  // namespace
 
-void LearnedRates::report(Time now, PeerId from, PeerId to, double mbit_per_s) {
+void LearnedRates::report(Time now, PeerId from, PeerId to, double mbit_per_s, bool is_limit) {
     Peak &peak = peaks_[{from, to}];
-    if (peak.current == 0 || now - peak.since > kPeriod) peak = {peak.current, 0, now};
+    if (peak.current == 0 || now - peak.since > kPeriod) peak = {peak.current, 0, now, is_limit};
     peak.current = std::max(peak.current, mbit_per_s);
+    peak.is_limit = is_limit;
 }
 
 void LearnedRates::forget(PeerId id) {
@@ -34,9 +37,67 @@ double LearnedRates::rate(PeerId from, PeerId to) const {
     return found == peaks_.end() ? 0 : std::max(found->second.earlier, found->second.current);
 }
 
+bool LearnedRates::is_limit(PeerId from, PeerId to) const {
+    const auto found = peaks_.find({from, to});
+    return found != peaks_.end() && found->second.is_limit;
+}
+
+/// Links that are used at the same time share a host's interface, so a direction can seem slow only because of more traffic.
 double LearnedRates::between(PeerId a, PeerId b) const {
-    const double forth = rate(a, b), back = rate(b, a);
-    return forth > 0 && back > 0 ? std::min(forth, back) : std::max(forth, back);
+    if (rate(a, b) > rate(b, a)) std::swap(a, b);
+    const double slow = rate(a, b);
+    const double fast = rate(b, a);
+    if (!is_limit(a, b) || slow * kSlowFactor > fast) return fast;
+    double sent = 0;
+    double received = 0;
+    for (const auto &[ends, peak] : peaks_) {
+        if (ends.first == a) sent = std::max(sent, rate(a, ends.second));
+        if (ends.second == b) received = std::max(received, rate(ends.first, b));
+    }
+    const double of_hosts = std::min(sent, received);
+    return of_hosts * kSlowFactor <= fast ? of_hosts : fast;
+}
+
+double LearnedRates::hope(PeerId from, PeerId to, double fastest) const {
+    if (is_limit(from, to)) return rate(from, to);
+    return is_limit(to, from) ? std::max(rate(to, from), rate(from, to)) : fastest;
+}
+
+double LearnedRates::fastest_among(const std::vector<PeerId> &ids) const {
+    double fastest = 0;
+    for (const PeerId from : ids) {
+        for (const PeerId to : ids)
+            fastest = std::max(fastest, rate(from, to));
+    }
+    return fastest;
+}
+
+std::optional<std::vector<PeerId>> LearnedRates::best_ring(const std::vector<PeerId> &ids, const Places &places,
+                                                           const LinkBook &links, Time now) const {
+    const bool is_scattered = places.sites.empty() || places.sites.back() + 1 == ids.size();
+    if (!is_scattered || !places.hosts.empty()) return std::nullopt;
+    const double fastest = fastest_among(ids);
+    const auto has_slow_link = [&](PeerId from) {
+        return std::ranges::any_of(ids, [&](PeerId to) { return kLeastRingGain * hope(from, to, fastest) <= fastest; });
+    };
+    if (fastest == 0 || std::ranges::none_of(ids, has_slow_link)) return std::nullopt;
+    return links.best_ring_by([&](std::size_t from, std::size_t to) { return hope(ids[from], ids[to], fastest); }, ids, now);
+}
+
+bool LearnedRates::knows_better_ring(const std::vector<PeerId> &ring, const Places &places, const LinkBook &links,
+                                     Time now) const {
+    std::vector<PeerId> ids = ring;
+    std::ranges::sort(ids);
+    const auto other = links.path_facts(ring).mbit_per_s > 0 ? std::nullopt : best_ring(ids, places, links, now);
+    if (!other) return false;
+    const double fastest = fastest_among(ring);
+    const auto slowest_of = [&](const std::vector<PeerId> &order) {
+        double slowest = fastest;
+        for (std::size_t i = 0; i < order.size(); ++i)
+            slowest = std::min(slowest, hope(order[i], order[(i + 1) % order.size()], fastest));
+        return slowest;
+    };
+    return slowest_of(*other) >= kLeastRingGain * slowest_of(ring);
 }
 
 /// A ring uses two links of each host. If the slow links are those of slow hosts, every pair has the rate of its slower host.

@@ -339,7 +339,11 @@ bool LinkBook::has_ring(const std::vector<PeerId> &ids, Time now) const {
 std::optional<std::vector<PeerId>> LinkBook::best_ring(const std::vector<PeerId> &ids, Time now, std::vector<PeerId> *left_out,
                                                        const Places &places) const {
     const auto rates = places == Places{} ? std::array<double, 3>{} : typical_rates(places, measured(ids));
-    const Estimate estimate = [&](std::size_t a, std::size_t b) { return rates[places.distance(a, b)]; };
+    return best_ring_by([&](std::size_t a, std::size_t b) { return rates[places.distance(a, b)]; }, ids, now, left_out);
+}
+
+std::optional<std::vector<PeerId>> LinkBook::best_ring_by(const Estimate &estimate, const std::vector<PeerId> &ids, Time now,
+                                                          std::vector<PeerId> *left_out) const {
     const auto peers = [&](const std::vector<std::size_t> &indices) {
         std::vector<PeerId> all;
         for (const std::size_t i : indices)

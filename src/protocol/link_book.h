@@ -162,6 +162,10 @@ public:
     /// place, if the group is not meshed. `places`: of `ids`, to estimate the links that were not measured.
     std::optional<std::vector<PeerId>> best_ring(const std::vector<PeerId> &ids, Time now,
                                                  std::vector<PeerId> *left_out = nullptr, const Places &places = {}) const;
+    /// As above, with `estimate` for the links that were not measured.
+    std::optional<std::vector<PeerId>> best_ring_by(const std::function<double(std::size_t, std::size_t)> &estimate,
+                                                    const std::vector<PeerId> &ids, Time now,
+                                                    std::vector<PeerId> *left_out = nullptr) const;
     /// True if best_ring() finds a ring. Much cheaper, because it does not compare rings.
     bool has_ring(const std::vector<PeerId> &ids, Time now) const;
     /// Facts about the paths of a ring that all its members share.

@@ -1,4 +1,4 @@
-// Changes of a view that nothing forces: new links for some pairs, and sites that follow from the learned rates.
+// Changes of a view that nothing forces: new links for some pairs, and sites or a ring that follow from the learned rates.
 //
 // Such a change must not fail a call, so the master first pauses the group. If all members have started the same operations,
 // those end by themselves, and the usual Freeze then finds none. Otherwise the members continue, and the master tries again
@@ -30,7 +30,9 @@ double inside_factor(const wire::PathFacts &path) {
 
 void Master::on(Peer &peer, const wire::LinkRate &rate) {
     if (!peer.member || !member(rate.to) || !links_.is_up(peer.id, rate.to) || rate.kbit_per_s == 0) return;
-    rates_.report(now_, peer.id, rate.to, rate.kbit_per_s / 1000.0);
+    rates_.report(now_, peer.id, rate.to, rate.kbit_per_s / 1000.0, rate.is_limit);
+    log(LogLevel::debug, to_string(peer.id) + " has reached " + std::to_string(rate.kbit_per_s / 1000) + " Mbit/s to " +
+                             to_string(rate.to) + (rate.is_limit ? ", which is its limit" : ""));
     groups_.at(peer.group).change.has_new_rates = true;
     look_for_changes(now_ + kGatherRates);
     choose_network(peer, rate);
@@ -54,6 +56,7 @@ bool Master::rates_differ(const Group &group) const {
     if (!learns(group.ring) && (group.places.sites.empty() || !std::ranges::all_of(group.ring, is_present))) return false;
     const Places places = places_of(group.ring);
     if (places.sites != group.places.sites) return true;
+    if (learns(group.ring) && rates_.knows_better_ring(group.ring, places, links_, now_)) return true;
     const double ratio = inside_factor(path_of(group.ring, places)) / inside_factor(group.path);
     return ratio >= 2 || ratio <= 0.5;
 }
@@ -111,7 +114,8 @@ void Master::on(Peer &peer, const wire::Paused &answer) {
     if (!pause.working.empty()) return;
     change.retry = {};
     if (change.sites) {
-        change.rest = std::clamp<Duration>(2 * change.rest, kFirstRest, kLongestRest);
+        const bool is_trial = rates_.knows_better_ring(group.ring, places_of(group.ring), links_, now_);
+        change.rest = std::clamp<Duration>((is_trial ? 1 : 2) * change.rest, kFirstRest, kLongestRest);
         change.rested_at = now_ + change.rest;
     }
     begin_freeze(peer.group, change.sites ? "operations have shown the rates of the links" : "links are made again on new paths");

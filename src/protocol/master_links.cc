@@ -190,6 +190,7 @@ Places Master::places_of(const std::vector<PeerId> &ids, bool with_learned) cons
 /// As LinkBook::best_ring. Before any probe, the ring already keeps the members of a host, and of a site, together.
 std::optional<std::vector<PeerId>> Master::best_ring(const std::vector<PeerId> &ids, std::vector<PeerId> *left_out) const {
     const Places places = places_of(ids);
+    if (auto learned = learns(ids) ? rates_.best_ring(ids, places, links_, now_) : std::nullopt) return learned;
     auto ring = links_.best_ring(ids, now_, left_out, places);
     // The search is not exhaustive, and newcomers were found to fit without regard to places.
     return ring || places == Places{} ? ring : links_.best_ring(ids, now_, left_out);

@@ -163,8 +163,10 @@ template <class V> void visit(V &v, Permit &m) { v(m.number, m.first, m.second, 
 struct LinkRate {
     PeerId to;
     std::uint32_t kbit_per_s = 0;
+    /// Frames have waited for the link for a long time, so the rate is no mere lower bound.
+    bool is_limit = false;
 };
-template <class V> void visit(V &v, LinkRate &m) { v(m.to, m.kbit_per_s); }
+template <class V> void visit(V &v, LinkRate &m) { v(m.to, m.kbit_per_s, m.is_limit); }
 
 /// To the members of a group: start no further operation, because the master wants to change the view between two of them.
 struct Pause {

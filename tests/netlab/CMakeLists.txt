@@ -83,3 +83,11 @@ add_test(NAME netlab.lanes COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_D
 add_test(NAME netlab.cloud COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/cloud_test.py ${PROJECT_BINARY_DIR})
 set_tests_properties(netlab.lanes netlab.cloud PROPERTIES LABELS netlab TIMEOUT 120 PROCESSORS 2 SKIP_RETURN_CODE 77
                      ENVIRONMENT "NETLAB_FORWARDER=$<TARGET_FILE:netlab-forwarder>")
+
+# Hosts with many cores give their links worker threads, and more lanes.
+add_test(NAME netlab.many_cores.cloud COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/cloud_test.py ${PROJECT_BINARY_DIR})
+add_test(NAME netlab.many_cores.lanes COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/lanes_test.py ${PROJECT_BINARY_DIR})
+add_test(NAME netlab.many_cores.uneven_links COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/routers_test.py uneven_links)
+set_tests_properties(netlab.many_cores.cloud netlab.many_cores.lanes netlab.many_cores.uneven_links
+                     PROPERTIES LABELS netlab TIMEOUT 120 PROCESSORS 2 SKIP_RETURN_CODE 77
+                     ENVIRONMENT "NETLAB_FORWARDER=$<TARGET_FILE:netlab-forwarder>;PCCL_PRETEND_CORES=16")

@@ -152,6 +152,9 @@ private:
         DataPlane &data = cluster_.data();
         if (verb == "relay") {
             data.relays().add(words.at(0));
+        } else if (verb == "rate") {
+            const auto kbit_per_s = static_cast<std::uint32_t>(1000 * std::stoul(words.at(2)));
+            cluster_.tell_master(node(words.at(0)), wire::LinkRate{node(words.at(1)).peer->id(), kbit_per_s, words.size() > 3});
         } else if (verb == "stop") {
             data.freeze(data.relays().named(words.at(0)));
         } else if (verb == "block") {

@@ -15,6 +15,7 @@
 //   swallow a b               bulk data from a to b is lost from now on
 //   tunnel a b                packets of full size from a to b are lost from now on
 //   wall a b                  all packets between a and b are lost from now on
+//   rate a b MBIT [limit]     a reports that its operations have reached this rate towards b, and that it has limited them
 //   relay r                   starts a relay "r". With this command, or with `forget`, each process is behind a router of its own
 //   stop r | block a r        the process of the relay r stops; the firewall of a drops its packets to r
 //   modify a tag=TAG          the program of a writes to the buffer of its open operation with that tag

@@ -8,6 +8,7 @@ namespace pccl::sim {
 namespace {
 
 std::string text(std::uint64_t n) { return std::to_string(n); }
+std::string text(std::uint32_t n) { return std::to_string(n); }
 std::string text(bool yes) { return yes ? "yes" : "no"; }
 std::string text(PeerId id) { return "p" + text(id.value); }
 std::string text(const OpId &op) { return text(op.epoch.value) + ":" + text(op.tag.value) + "#" + text(std::uint64_t{op.seq}); }
@@ -179,9 +180,10 @@ struct Describe {
     std::string operator()(const wire::Freeze &m) { return " freeze=" + text(m.freeze) + because(m.why); }
     std::string operator()(const wire::View &m) {
         return " " + text(m.number.value) + " epoch=" + text(m.epoch.value) + " ring=" + text(m.ring) +
-               " groups=" + text(m.groups) + " mesh=" + text(m.full_mesh) + " generation=" + text(m.generation) +
-               unless_empty("committed", m.ended.committed) + unless_empty("begun", m.ended.begun) +
-               unless_empty("unmet", m.ended.unmet) + unless_empty("repaired", m.ended.repaired) + because(m.why);
+               unless_empty("sites", m.sites) + " groups=" + text(m.groups) + " mesh=" + text(m.full_mesh) +
+               " generation=" + text(m.generation) + unless_empty("committed", m.ended.committed) +
+               unless_empty("begun", m.ended.begun) + unless_empty("unmet", m.ended.unmet) +
+               unless_empty("repaired", m.ended.repaired) + because(m.why);
     }
     std::string operator()(const wire::PendingAnswer &m) {
         return " " + text(m.generation) + "/" + text(m.k) + " " + text(m.pending);

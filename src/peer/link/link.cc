@@ -19,8 +19,6 @@ using wire::FrameKind;
 
 namespace {
 
-/// The kernel is asked for the rate of a link after this many bytes.
-constexpr std::uint64_t kMeasuredBytes = 128 << 10;
 /// Damaged frames that are remembered.
 constexpr std::size_t kMaxDamaged = 4096;
 /// Bytes of urgent frames (openings and replies) that may wait. Beyond it, the link to a peer that does not read replies fails.
@@ -84,10 +82,12 @@ void Link::tick(Time now) {
     if (!up_ || closed_) return;
     add_lanes_for_path();
     add_lanes_for_workers();
-    measure_rate();
+    measure_rate(now);
     if (!producers_.empty()) {
+        const bool has_backlog = std::ranges::any_of(lanes_, [](const auto &lane) { return lane->backlogged(); });
         ++looks_;
-        backlogged_ += std::ranges::any_of(lanes_, [](const auto &lane) { return lane->backlogged(); });
+        backlogged_ += has_backlog;
+        rate_meter_.observe_backlog(now, has_backlog, round_trip_);
     }
     if (now - watched_ >= kWatchInterval) watch(now);
     if (round_trip_ >= kLongPath && !lanes_.empty()) tune(now);
@@ -95,21 +95,20 @@ void Link::tick(Time now) {
 }
 
 /// Inside a machine, a rate shows only how busy that is.
-void Link::measure_rate() {
+void Link::measure_rate(Time now) {
     if (lanes_.empty() || lanes_.front()->inside_machine()) return;
     std::uint64_t written = 0, delivered = 0;
     for (const auto &lane : lanes_)
         written += lane->written_bytes();
-    if (written - written_when_measured_ < kMeasuredBytes) return;
-    written_when_measured_ = written;
+    if (!rate_meter_.wants_counters(written)) return;
     Duration busy{};
     for (const auto &lane : lanes_) {
         const auto health = lane->health();
         if (!health) return;
         delivered += health->delivered;
-        busy = std::max(busy, health->busy - health->receiver_limited);
+        busy += health->busy - health->receiver_limited;
     }
-    rate_meter_.observe(delivered, busy, round_trip_);
+    rate_meter_.observe(now, delivered, busy, round_trip_);
 }
 
 /// Reports to the compressor what the path delivers, and whether the path limits the link: over a long path, bytes are

@@ -92,7 +92,7 @@ public:
     /// What its failure shows about the path.
     wire::PathFault fault() const { return fault_; }
     /// Mbit/s that calls have reached, if that is news.
-    std::optional<double> take_rate(Time now) { return rate_meter_.take(now); }
+    std::optional<RateMeter::Rate> take_rate(Time now) { return rate_meter_.take(now); }
     const wire::LinkHello &hello() const { return hello_; }
     std::size_t lanes() const { return lanes_.size(); }
     /// The number of lanes that take this end's frames. A long path can let some of them rest.
@@ -180,7 +180,7 @@ private:
     void offer_next();
     void await_proof(const std::shared_ptr<Lane> &lane);
     void drop_greeting(Lane &lane);
-    void measure_rate();
+    void measure_rate(Time now);
     void dialled(const std::shared_ptr<Lane> &lane);
     void on_accept(Lane &lane);
     void fail(const std::string &why);
@@ -215,7 +215,6 @@ private:
     std::deque<PathFinder::Found> found_;  ///< connections that wait for the answer to another one's hello
     RateMeter rate_meter_;
     BusyRate busy_rate_;
-    std::uint64_t written_when_measured_ = 0;
     bool tries_locally_;  ///< the other peer may be a process of this user on this host
     const Options &options_;
     const Credentials &credentials_;
