@@ -233,7 +233,7 @@ void Runtime::set_order(std::vector<PeerId> order) {
     published_.change_group([&](GroupSnapshot &group) {
         group.order = order;
         run_on_io_thread([this, order = std::move(order)]() mutable {
-            keeps_order_ = true;
+            if (!std::exchange(keeps_order_, true)) send_to_master(wire::LinkRate{peer_.id(), 0});
             engine_.set_order(std::move(order));
         });
     });

@@ -29,6 +29,13 @@ double inside_factor(const wire::PathFacts &path) {
 }  // namespace
 
 void Master::on(Peer &peer, const wire::LinkRate &rate) {
+    if (peer.member && rate.to == peer.id && rates_.covers({peer.id})) {  // the peer wants a fixed order from now on
+        rates_.forget(peer.id);
+        Group &group = groups_.at(peer.group);
+        group.change.has_new_rates = false;
+        group.change.sites = rates_differ(group) || best_ring(members_of(peer.group)).value_or(group.ring) != group.ring;
+        look_for_changes(now_);
+    }
     if (!peer.member || !member(rate.to) || !links_.is_up(peer.id, rate.to) || rate.kbit_per_s == 0) return;
     rates_.report(now_, peer.id, rate.to, rate.kbit_per_s / 1000.0, rate.is_limit);
     log(LogLevel::debug, to_string(peer.id) + " has reached " + std::to_string(rate.kbit_per_s / 1000) + " Mbit/s to " +

@@ -159,7 +159,8 @@ struct Permit {
 };
 template <class V> void visit(V &v, Permit &m) { v(m.number, m.first, m.second, m.first_key, m.second_key); }
 
-/// To the master: the highest rate that the sender's calls have reached on its link to `to`.
+/// To the master: the highest rate that the sender's calls have reached on its link to `to`. A sender that names itself
+/// withdraws all its rates, because it wants a fixed order from now on.
 struct LinkRate {
     PeerId to;
     std::uint32_t kbit_per_s = 0;

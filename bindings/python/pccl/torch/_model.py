@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import mmap
+import operator
 import warnings
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
@@ -28,6 +29,7 @@ Choice = Union[bool, str, Callable[[str], bool]]
 
 # Names under which torch.compile, FSDP and activation checkpointing insert a module. Names of tensors leave them out.
 _GLANCED_TENSORS = 32
+_REQUIRES_GRAD = operator.attrgetter("requires_grad")
 _WRAPPERS = frozenset(("_orig_mod", "_fsdp_wrapped_module", "_checkpoint_wrapped_module"))
 
 _UNSHARE = "Register it with persistent=False if it is a cache, or leave it out with share_buffers"
@@ -531,7 +533,9 @@ class Model:
     def glance(self) -> None:
         """Checks whether the next few parameters are still the same objects. Calls `refresh` if one was replaced, frozen or made trainable.
 
-        A step that uses the parameters checks all of them, so this only lets the trainer notice a change sooner."""
+        A step that uses the parameters checks all of them. Each call looks at all frozen ones, because a program can train one for a single step."""
+        if any(map(_REQUIRES_GRAD, self._glanced_frozen)):
+            return self.refresh()
         first = self._next_glance if self._next_glance < len(self._glances) else 0
         self._next_glance = first + _GLANCED_TENSORS
         for held, attribute, parameter, trained, dtype in self._glances[first : self._next_glance]:
@@ -544,6 +548,7 @@ class Model:
             (parameters_of(mirror.holder), mirror.attribute, mirror.tensor, mirror.tensor.requires_grad, mirror.tensor.dtype)
             for mirror in self._all.values() if mirror.holder is not None and mirror.kind != "buffer"
         ]
+        self._glanced_frozen = [parameter for _, _, parameter, trained, _ in self._glances if not trained]
 
     def refresh(self) -> None:
         """Looks up all tensors by name. Raises RuntimeError if the model has changed in a way that is not possible during a run."""

@@ -326,7 +326,7 @@ Backend::WorkPtr Backend::gather(TensorLists &outputs, Tensors &inputs, const c1
             TORCH_CHECK(!is_root || all_have(outputs.front(), input.numel()),
                         "pccl: the outputs of a gather need the size of the input");
             if (!call.group()) return copy_parts(from.clone().view({-1}), outputs.front());
-            const Listed to = is_root ? to_receive(call, outputs.front(), {from}) : Listed{};
+            const Listed to = is_root ? to_receive(call, outputs.front(), {from, input}) : Listed{};
             const pcclPeerId_t root = call.group()->id_of(static_cast<int>(options.rootRank));
             call.make(from, elements, count_of(from), pcclSum, [&](const auto &descriptor, const auto &how, auto &handle) {
                 return pcclGatherAsync(call.read(from), to.buffer, to.parts.data(), to.parts.size(), &descriptor, &root, &how,

@@ -190,7 +190,7 @@ class Steps:
         if self._steps % _WATCHED_STEPS == 0 and (self._steps.bit_count() == 1 or not self._queued.are_possible()):
             self._changes = 0
         is_watched = not self._context.traits.measures_cost or self._changes < _WATCHED_CHANGES
-        if due and not self._context.traits.measures_cost and self._queued.are_possible():
+        if due and not (self._context.traits.measures_cost or self._model.is_recut) and self._queued.are_possible():
             self._queued.lend_staging(self._tensors.library())
         try:
             status = (self._watched_step if is_watched else self._timed_step)(step, due)
