@@ -44,6 +44,11 @@ TEST(LaneSearch, KeepsOneLaneWhereMoreGainNothing) {
     EXPECT_GT(path.run(1000)[1], 985);
 }
 
+TEST(LaneSearch, GivesUpLanesThatWonByChance) {
+    LimitedPath path{.card = 1, .noise = 0.6};
+    EXPECT_GT(path.run(2000)[1], 1700);
+}
+
 TEST(LaneSearch, TriesNothingWithoutABacklog) {
     LimitedPath path{.supply = 0.5};
     EXPECT_EQ(path.run(1000)[1], 1000);

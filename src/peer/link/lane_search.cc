@@ -18,6 +18,7 @@ constexpr int kShortestPauseBeforeFewer = 128;
 constexpr int kLongestLanePause = 1024;
 /// The best rate fades by this factor with each measurement. One slow measurement thus does not make the next trial look good.
 constexpr double kFading = 0.95;
+constexpr int kConfirmations = 4;
 
 }  // namespace
 
@@ -42,12 +43,25 @@ void LaneSearch::observe(LaneMeasurement measured, std::size_t most) {
         kept_rate_ = std::max(measured.bytes_per_s, kFading * kept_rate_);
         before_more_.count();
         before_fewer_.count();
+        confirm(measured.bytes_per_s);
     } else {
         end_trial(measured);
     }
     // The measurement of a failed trial says nothing about the lanes to which the link has returned.
     if (lanes_ == kept_lanes_) return begin_trial(measured.has_backlog, most);
     lanes_ = kept_lanes_;
+}
+
+void LaneSearch::confirm(double rate) {
+    if (!probation_) return;
+    probation_->sum_of_rates += rate;
+    if (++probation_->measurements < kConfirmations) return;
+    if (probation_->sum_of_rates < kConfirmations * kLeastLaneGain * probation_->rate_before) {
+        kept_lanes_ = std::max(probation_->lanes_before, least_lanes_);
+        kept_rate_ = probation_->rate_before;
+        before_more_.begin_longer(kShortestPauseBeforeMore);
+    }
+    probation_.reset();
 }
 
 void LaneSearch::begin_trial(bool has_backlog, std::size_t most) {
@@ -68,6 +82,7 @@ void LaneSearch::end_trial(LaneMeasurement measured) {
     state_ = State::steady;
     if (!has_succeeded && tried_more) return before_more_.begin_longer(kShortestPauseBeforeMore);
     if (!has_succeeded) return before_fewer_.begin_longer(kShortestPauseBeforeFewer);
+    probation_ = tried_more ? std::optional(Probation{kept_lanes_, kept_rate_}) : std::nullopt;
     kept_lanes_ = lanes_;
     kept_rate_ = rate;
     // Fewer lanes can seem enough while another link of the ring is slow. So the next backlog begins a trial of more at once.

@@ -3,10 +3,12 @@
 //
 // Some networks limit each connection to a fraction of the network card's rate. So a link that has a backlog tries four times as
 // many lanes, and keeps them if its rate grows. From time to time it also tries half as many, and keeps those if they are enough.
+// On a busy host a trial can succeed by chance, so the next few measurements must confirm the gain.
 // Each trial that fails doubles the time until the next trial in the same direction.
 #pragma once
 
 #include <cstddef>
+#include <optional>
 
 namespace pccl::peer {
 
@@ -47,6 +49,15 @@ private:
         int last_ = 0;
     };
 
+    /// Describes the last step to more lanes, while the measurements after it have not confirmed its gain.
+    struct Probation {
+        std::size_t lanes_before = 0;
+        double rate_before = 0;
+        double sum_of_rates = 0;
+        int measurements = 0;
+    };
+
+    void confirm(double rate);
     void begin_trial(bool has_backlog, std::size_t most);
     void end_trial(LaneMeasurement measured);
 
@@ -57,6 +68,7 @@ private:
     std::size_t kept_lanes_ = 1;
     /// Trials are compared with this rate, the best recent one with `kept_lanes_` lanes, in bytes per second.
     double kept_rate_ = 0;
+    std::optional<Probation> probation_;
     Pause before_more_;
     Pause before_fewer_;
 };
