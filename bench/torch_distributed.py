@@ -1,4 +1,4 @@
-"""Compares the backend "pccl" of torch.distributed with "gloo": collectives, and steps of DistributedDataParallel.
+"""Compares the backend "pccl" of torch.distributed with "gloo": steps of DistributedDataParallel.
 
     build/venv/bin/python bench/torch_distributed.py [--ranks 2 4] [--parameters 25000000]
 
@@ -25,7 +25,6 @@ import pccl  # noqa: E402
 import pccl.torch  # noqa: E402
 
 BACKENDS = ("pccl", "gloo")
-SIZES = (4 << 10, 1 << 20, 64 << 20)
 
 
 def timed(call, group, repeats):
@@ -36,19 +35,6 @@ def timed(call, group, repeats):
         call()
         times.append(time.perf_counter() - start)
     return statistics.median(times)
-
-
-def collectives(group, size, ranks):
-    elements = size // 4 // ranks * ranks
-    whole, part = torch.ones(elements), torch.ones(elements // ranks)
-    other = torch.empty(elements)
-    return {
-        "all_reduce": lambda: dist.all_reduce(whole, group=group),
-        "broadcast": lambda: dist.broadcast(whole, 0, group=group),
-        "all_gather": lambda: dist.all_gather_into_tensor(whole, part, group=group),
-        "reduce_scatter": lambda: dist.reduce_scatter_tensor(part, whole, group=group),
-        "all_to_all": lambda: dist.all_to_all_single(other, whole, group=group),
-    }
 
 
 def ddp_step(group, parameters, hook=None):
@@ -73,15 +59,6 @@ def run(rank, ranks, port, parameters, results):
     dist.init_process_group("gloo", store=store, rank=rank, world_size=ranks, timeout=datetime.timedelta(seconds=300))
     groups = {backend: dist.new_group(backend=backend) for backend in BACKENDS}
     rows = {}
-    for size in SIZES:
-        calls = {backend: collectives(group, size, ranks) for backend, group in groups.items()}
-        for name in calls["pccl"]:
-            repeats = 101 if size <= 1 << 20 else 7
-            times = {backend: [] for backend in BACKENDS}
-            for _ in range(3):  # in turn
-                for backend in BACKENDS:
-                    times[backend].append(timed(calls[backend][name], groups[backend], repeats))
-            rows[name, size] = {backend: statistics.median(t) for backend, t in times.items()}
     steps = {backend: ddp_step(group, parameters) for backend, group in groups.items()}
     times = {backend: [] for backend in BACKENDS}
     for _ in range(5):
