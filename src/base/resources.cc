@@ -48,8 +48,8 @@ std::vector<std::string> group_folders(const std::string &root, const std::strin
 }  // namespace
 
 std::size_t usable_cores(const std::string &root) {
-    if (const char *const pretended = sys::getenv("PCCL_PRETEND_CORES"); pretended && std::atoi(pretended) > 0)
-        return static_cast<std::size_t>(std::atoi(pretended));
+    const char *const pretended = sys::getenv("PCCL_PRETEND_CORES");
+    if (const long count = pretended ? std::strtol(pretended, nullptr, 10) : 0; count > 0) return static_cast<std::size_t>(count);
     std::uint64_t cores = sys::allowed_cores();
     for (const std::string &folder : group_folders(root, "cpu")) {
         auto quota = number_in(folder + "cpu.max");

@@ -28,9 +28,9 @@ inline at::Tensor flat_like(const at::Tensor &like, std::int64_t elements) {
     constexpr std::uintptr_t kHugePage = std::uintptr_t{2} << 20;
     at::Tensor flat = at::empty({elements}, like.options());
     if (!flat.is_cpu() || flat.nbytes() < 2 * kHugePage) return flat;
-    const Span span(flat);
-    const std::uintptr_t first = (span.begin + kHugePage - 1) / kHugePage * kHugePage;
-    (void)madvise(reinterpret_cast<void *>(first), (span.end - first) / kHugePage * kHugePage, MADV_HUGEPAGE);
+    const std::uintptr_t skipped = -Span(flat).begin % kHugePage;
+    (void)madvise(static_cast<char *>(flat.data_ptr()) + skipped, (flat.nbytes() - skipped) / kHugePage * kHugePage,
+                  MADV_HUGEPAGE);
     return flat;
 }
 
