@@ -69,8 +69,13 @@ TEST_F(Flood, TenThousandConnectionsMeetTheLimit) {
                 clients.back().send(kHalfHello);
             }
         }
-        most_at_master = std::max(most_at_master, open_files(run.master.pid()));
-        most_at_peer = std::max(most_at_peer, open_files(run.world[0].pid()));
+        // On a busy machine, the connections can still wait in the listeners' queues.
+        const auto deadline = std::chrono::steady_clock::now() + std::chrono::seconds(5);
+        do {
+            most_at_master = std::max(most_at_master, open_files(run.master.pid()));
+            most_at_peer = std::max(most_at_peer, open_files(run.world[0].pid()));
+        } while ((most_at_master <= kMasterLimit / 2 || most_at_peer <= kPeerLimit / 2) &&
+                 std::chrono::steady_clock::now() < deadline);
         if (portion + 1 == kPortions) run.admit_newcomer();
     }
     EXPECT_LE(most_at_master, kMasterLimit + kOwnFiles);

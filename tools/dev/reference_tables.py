@@ -55,6 +55,7 @@ VARIABLES = dict(
     PCCL_TRACE_DIR=Variable("", "The folder for traces. If set, failed calls write traces."),
     PCCL_TRACE_SIGNAL=Variable("0", "1: `SIGUSR1` writes a trace."),
     PCCL_ASSERTIONS=Variable("`pccl-master`: `abort`", "`abort`: a broken invariant ends the process."),
+    PCCL_PRETEND_CORES=Variable("", "For tests and benchmarks: the number of cores from which the defaults for threads follow."),
     PCCL_CUDA_LIBRARY=Variable(
         "`libpccl_cuda.so`", "The library that drives GPUs. `off`: none, so PyTorch's tensors are copied through the host."
     ),

@@ -98,6 +98,9 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
     _HOW_TO_SAVE = 'Pass autosave=True, or add ModelCheckpoint(directory, save_last=True) and pass ckpt_path="last" to fit'
     _is_autosaving = False
 
+    _metrics_at = -math.inf
+    """When the metrics were last logged. A pickled callback can lack it, or have the time of another machine."""
+
     def __init__(
         self,
         method: Any = None,
@@ -141,7 +144,6 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         """The Trainer's `min_epochs` and `min_steps`, which `_stop` clears to end the training, and `teardown` restores."""
         self._early_orders: list[DataOrder] = []
         self._patches = Applied()
-        self._next_metrics_at = 0.0
         self._deferred_restore: Callable[[], None] | None = None
         self._run_follower: Follower | None = None
         self._run_best: Best | None = None
@@ -424,10 +426,10 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
 
     def _log_metrics(self, trainer: Any, pl_module: Any, peer: Participant, skipped_steps: int) -> None:
         """Lightning's `log` is slow, so this calls it only for a logger's rows, at the end of an epoch, and once a second."""
-        is_last = peer.done or trainer.is_last_batch
-        if not (is_last or private.writes_log(trainer, skipped_steps) or time.monotonic() >= self._next_metrics_at):
+        is_old = abs(time.monotonic() - self._metrics_at) >= _METRICS_EVERY_S
+        if not (is_old or peer.done or trainer.is_last_batch or private.writes_log(trainer, skipped_steps)):
             return
-        self._next_metrics_at = time.monotonic() + _METRICS_EVERY_S
+        self._metrics_at = time.monotonic()
         for name, value in peer.metrics().items():
             is_shown = name in ("pccl/samples_per_s", "pccl/time_left_s")
             pl_module.log(name, float(value), is_shown, bool(trainer.loggers), on_step=True, on_epoch=False, batch_size=1)
