@@ -48,7 +48,7 @@ public:
 
     struct Rate {
         double mbit_per_s = 0;
-        /// Whether frames have ever waited for the link for so long that its rate was the limit of an operation.
+        /// This is true once the link has had a lasting backlog. The link has then slowed an operation.
         bool is_limit = false;
     };
     /// Returns the rate if it should be reported to the master now, and otherwise nullopt. The first rate and any much

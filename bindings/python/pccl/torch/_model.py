@@ -27,9 +27,10 @@ from ._base._boxes import boxes_of_range
 from ._base._torch_private import await_gathers, buffers_of, children_of, has_overlap, is_fsdp, is_persistent, parameters_of, shards_of
 Choice = Union[bool, str, Callable[[str], bool]]
 
-# Names under which torch.compile, FSDP and activation checkpointing insert a module. Names of tensors leave them out.
 _GLANCED_TENSORS = 32
 _REQUIRES_GRAD = operator.attrgetter("requires_grad")
+
+# Names under which torch.compile, FSDP and activation checkpointing insert a module. Names of tensors leave them out.
 _WRAPPERS = frozenset(("_orig_mod", "_fsdp_wrapped_module", "_checkpoint_wrapped_module"))
 
 _UNSHARE = "Register it with persistent=False if it is a cache, or leave it out with share_buffers"

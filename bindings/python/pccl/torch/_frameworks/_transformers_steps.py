@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 from collections.abc import Callable, Iterator
 from fractions import Fraction
 from typing import Any
@@ -16,6 +17,9 @@ from ._replay import Call, Replayer, Skipped, Skips, StepHooks, wants_replay
 from ._step_view import StepViews
 from ._transformers_patches import PATCHES
 
+_transformers: Any = importlib.import_module("transformers")
+_WITHOUT_GRADIENTS = (_transformers.DefaultFlowCallback, _transformers.PrinterCallback, _transformers.ProgressCallback)
+"""The hooks of exactly these classes never touch a gradient. A subclass can."""
 _FLAGS_OF_A_STEP = "should_log", "should_evaluate", "should_save"
 """The flags of `TrainerControl` that the Trainer clears at the beginning of each step."""
 
@@ -226,6 +230,6 @@ class Follower:
         self._replayer.replay(calls, owners, make)
         state.global_step, state.epoch = present
         vars(control).update(dict.fromkeys(requested, True))
-        if calls and not all(type(one).__module__.startswith("transformers.") for one in owners):
+        if calls and not all(type(one) in _WITHOUT_GRADIENTS for one in owners):
             # A program's hook can add to the gradient of its step, and a skipped step has no update that would clear it.
             self._trainer.model.zero_grad()

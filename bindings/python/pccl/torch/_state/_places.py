@@ -40,7 +40,7 @@ class Places:
         self._tensors: list[torch.Tensor] = []
         self._facts: list[list[Any]] = []
         self._holders: list[dict[str, Any]] = []
-        """For each tensor, the dictionary in which its module holds it."""
+        """Entry i is the dictionary in which a module holds tensor i."""
         self._attributes: list[str] = []
         self._one_per_device: list[torch.Tensor] = []
 
