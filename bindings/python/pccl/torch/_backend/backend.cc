@@ -165,24 +165,25 @@ std::chrono::milliseconds Backend::limit(std::chrono::milliseconds timeout) cons
 
 Backend::WorkPtr Backend::broadcast(Tensors &tensors, const c10d::BroadcastOptions &options) {
     const at::Tensor &tensor = single(tensors, "the tensor of a broadcast");
-    return start(c10d::OpType::BROADCAST, "pccl:broadcast", tensors, tensors, options.timeout, [=](Call &call) {
+    return start(c10d::OpType::BROADCAST, "pccl:broadcast", tensors, tensors, Waiting::of(options), [=](Call &call) {
         if (!call.group() || tensor.numel() == 0) return call.compare_empty();
         // After a failure, a survivor can become the root, so its tensor must not be a mixture.
         const bool is_root = options.rootRank == call.rank;
         const at::Tensor buffer = is_root ? call.source(tensor) : tensor.is_cpu() ? call.contiguous(tensor) : call.apart(tensor);
         const pcclPeerId_t root = call.group()->id_of(static_cast<int>(options.rootRank));
-        call.make(buffer, movable(buffer), count_of(buffer), pcclSum, [&](const auto &descriptor, auto how, auto &handle) {
-            void *const data = is_root ? call.read(buffer) : call.written(buffer);
-            how.keep_recvbuff = tensor.is_cpu() && buffer.is_same(tensor);
-            return pcclBroadcastAsync(data, data, &descriptor, &root, &how, call.group()->comm(), &handle);
-        });
+        call.make<pcclBroadcast, pcclBroadcastAsync>(
+            buffer, movable(buffer), count_of(buffer), pcclSum, [&](auto function, const auto &descriptor, auto how, auto last) {
+                void *const data = is_root ? call.read(buffer) : call.written(buffer);
+                how.keep_recvbuff = tensor.is_cpu() && buffer.is_same(tensor);
+                return function(data, data, &descriptor, &root, &how, call.group()->comm(), last);
+            });
     });
 }
 
 Backend::WorkPtr Backend::allreduce(Tensors &tensors, const c10d::AllreduceOptions &options) {
     const at::Tensor &tensor = single(tensors, "the tensor of an all-reduce");
     if (tensor.is_sparse()) return allreduce_sparse(tensors, options);
-    return start(c10d::OpType::ALLREDUCE, "pccl:all_reduce", tensors, tensors, options.timeout,
+    return start(c10d::OpType::ALLREDUCE, "pccl:all_reduce", tensors, tensors, Waiting::of(options),
                  [=](Call &call) { call.all_reduce(tensor, options.reduceOp); });
 }
 
@@ -236,7 +237,7 @@ Backend::WorkPtr Backend::allreduce_sparse(Tensors &tensors, const c10d::Allredu
 
 Backend::WorkPtr Backend::reduce(Tensors &tensors, const c10d::ReduceOptions &options) {
     const at::Tensor &tensor = single(tensors, "the tensor of a reduce");
-    return start(c10d::OpType::REDUCE, "pccl:reduce", tensors, tensors, options.timeout, [=](Call &call) {
+    return start(c10d::OpType::REDUCE, "pccl:reduce", tensors, tensors, Waiting::of(options), [=](Call &call) {
         const Combination how = combination(tensor, options.reduceOp);
         if (!call.group()) return Call::scale(tensor, options.reduceOp);
         if (tensor.numel() == 0) return call.compare_empty();
@@ -246,9 +247,11 @@ Backend::WorkPtr Backend::reduce(Tensors &tensors, const c10d::ReduceOptions &op
         call.keep(from);
         const pcclPeerId_t root = call.group()->id_of(static_cast<int>(options.rootRank));
         void *const to = options.rootRank == call.rank ? call.written(buffer) : nullptr;
-        call.make(buffer, how.elements, count_of(buffer), how.op, [&](const auto &descriptor, const auto &more, auto &handle) {
-            return pcclReduceAsync(call.read(from), to, &descriptor, &root, &more, call.group()->comm(), &handle);
-        });
+        call.make<pcclReduce, pcclReduceAsync>(buffer, how.elements, count_of(buffer), how.op,
+                                               [&](auto function, const auto &descriptor, const auto &more, auto last) {
+                                                   return function(call.read(from), to, &descriptor, &root, &more,
+                                                                   call.group()->comm(), last);
+                                               });
     });
 }
 
@@ -257,7 +260,7 @@ Backend::WorkPtr Backend::allgather(TensorLists &outputs, Tensors &inputs, const
     TORCH_CHECK(outputs.size() == 1 && outputs[0].size() == static_cast<std::size_t>(getSize()),
                 "pccl: pass one output tensor for each of the ", getSize(), " ranks");
     const Tensors &to = outputs.front();
-    return start(c10d::OpType::ALLGATHER, "pccl:all_gather", inputs, to, options.timeout, [=](Call &call) {
+    return start(c10d::OpType::ALLGATHER, "pccl:all_gather", inputs, to, Waiting::of(options), [=](Call &call) {
         const at::Tensor from = call.source(input);
         std::int64_t total = 0;
         for (const at::Tensor &output : to) {
@@ -279,7 +282,7 @@ Backend::WorkPtr Backend::allgather(TensorLists &outputs, Tensors &inputs, const
 }
 
 Backend::WorkPtr Backend::_allgather_base(at::Tensor &output, at::Tensor &input, const c10d::AllgatherOptions &options) {
-    return start(c10d::OpType::_ALLGATHER_BASE, "pccl:_all_gather_base", {input}, {output}, options.timeout,
+    return start(c10d::OpType::_ALLGATHER_BASE, "pccl:_all_gather_base", {input}, {output}, Waiting::of(options),
                  [=](Call &call) { call.all_gather(output, input); });
 }
 
@@ -319,20 +322,22 @@ Backend::WorkPtr Backend::gather(TensorLists &outputs, Tensors &inputs, const c1
     const bool is_root = options.rootRank == getRank();
     TORCH_CHECK(is_root ? outputs.size() == 1 && outputs[0].size() == static_cast<std::size_t>(getSize()) : outputs.empty(),
                 "pccl: pass one output tensor for each of the ", getSize(), " ranks at the root, and none elsewhere");
-    return start(
-        c10d::OpType::GATHER, "pccl:gather", inputs, is_root ? outputs.front() : Tensors{}, options.timeout, [=](Call &call) {
-            const at::Tensor from = call.source(input);
-            const Elements elements = movable(from);
-            TORCH_CHECK(!is_root || all_have(outputs.front(), input.numel()),
-                        "pccl: the outputs of a gather need the size of the input");
-            if (!call.group()) return copy_parts(from.clone().view({-1}), outputs.front());
-            const Listed to = is_root ? to_receive(call, outputs.front(), {from, input}) : Listed{};
-            const pcclPeerId_t root = call.group()->id_of(static_cast<int>(options.rootRank));
-            call.make(from, elements, count_of(from), pcclSum, [&](const auto &descriptor, const auto &how, auto &handle) {
-                return pcclGatherAsync(call.read(from), to.buffer, to.parts.data(), to.parts.size(), &descriptor, &root, &how,
-                                       call.group()->comm(), &handle);
-            });
-        });
+    return start(c10d::OpType::GATHER, "pccl:gather", inputs, is_root ? outputs.front() : Tensors{}, Waiting::of(options),
+                 [=](Call &call) {
+                     const at::Tensor from = call.source(input);
+                     const Elements elements = movable(from);
+                     TORCH_CHECK(!is_root || all_have(outputs.front(), input.numel()),
+                                 "pccl: the outputs of a gather need the size of the input");
+                     if (!call.group()) return copy_parts(from.clone().view({-1}), outputs.front());
+                     const Listed to = is_root ? to_receive(call, outputs.front(), {from, input}) : Listed{};
+                     const pcclPeerId_t root = call.group()->id_of(static_cast<int>(options.rootRank));
+                     call.make<pcclGather, pcclGatherAsync>(
+                         from, elements, count_of(from), pcclSum,
+                         [&](auto function, const auto &descriptor, const auto &how, auto last) {
+                             return function(call.read(from), to.buffer, to.parts.data(), to.parts.size(), &descriptor, &root,
+                                             &how, call.group()->comm(), last);
+                         });
+                 });
 }
 
 Backend::WorkPtr Backend::scatter(Tensors &outputs, TensorLists &inputs, const c10d::ScatterOptions &options) {
@@ -340,7 +345,7 @@ Backend::WorkPtr Backend::scatter(Tensors &outputs, TensorLists &inputs, const c
     const bool is_root = options.rootRank == getRank();
     TORCH_CHECK(is_root ? inputs.size() == 1 && inputs[0].size() == static_cast<std::size_t>(getSize()) : inputs.empty(),
                 "pccl: pass one input tensor for each of the ", getSize(), " ranks at the root, and none elsewhere");
-    return start(c10d::OpType::SCATTER, "pccl:scatter", is_root ? inputs.front() : outputs, outputs, options.timeout,
+    return start(c10d::OpType::SCATTER, "pccl:scatter", is_root ? inputs.front() : outputs, outputs, Waiting::of(options),
                  [=](Call &call) {
                      TORCH_CHECK(!is_root || all_have(inputs.front(), output.numel()),
                                  "pccl: the inputs of a scatter need the size of the output");
@@ -349,10 +354,12 @@ Backend::WorkPtr Backend::scatter(Tensors &outputs, TensorLists &inputs, const c
                      const Elements elements = movable(to);
                      const Listed from = is_root ? to_send(call, inputs.front(), to, is_apart(to, inputs.front())) : Listed{};
                      const pcclPeerId_t root = call.group()->id_of(static_cast<int>(options.rootRank));
-                     call.make(to, elements, count_of(to), pcclSum, [&](const auto &descriptor, const auto &how, auto &handle) {
-                         return pcclScatterAsync(from.buffer, call.written(to), from.parts.data(), from.parts.size(), &descriptor,
-                                                 &root, &how, call.group()->comm(), &handle);
-                     });
+                     call.make<pcclScatter, pcclScatterAsync>(
+                         to, elements, count_of(to), pcclSum,
+                         [&](auto function, const auto &descriptor, const auto &how, auto last) {
+                             return function(from.buffer, call.written(to), from.parts.data(), from.parts.size(), &descriptor,
+                                             &root, &how, call.group()->comm(), last);
+                         });
                  });
 }
 
@@ -360,21 +367,22 @@ Backend::WorkPtr Backend::reduce_scatter(Tensors &outputs, TensorLists &inputs, 
     const at::Tensor &output = single(outputs, "the output of a reduce-scatter");
     TORCH_CHECK(inputs.size() == 1 && inputs[0].size() == static_cast<std::size_t>(getSize()),
                 "pccl: pass one input tensor for each of the ", getSize(), " ranks");
-    return start(c10d::OpType::REDUCE_SCATTER, "pccl:reduce_scatter", inputs.front(), outputs, options.timeout, [=](Call &call) {
-        const at::Tensor flat = flattened(inputs.front());
-        if (all_have(inputs.front(), output.numel())) return call.reduce_scatter(output, flat, options.reduceOp);
-        std::int64_t first = 0;  // parts of different sizes
-        for (int rank = 0; rank < call.rank; ++rank)
-            first += inputs[0][static_cast<std::size_t>(rank)].numel();
-        TORCH_CHECK(inputs[0][static_cast<std::size_t>(call.rank)].numel() == output.numel(),
-                    "pccl: the output of a reduce-scatter needs the size of this rank's input");
-        call.all_reduce(flat, options.reduceOp);
-        call.after([flat, output, first] { output.copy_(flat.narrow(0, first, output.numel()).view(output.sizes())); });
-    });
+    return start(
+        c10d::OpType::REDUCE_SCATTER, "pccl:reduce_scatter", inputs.front(), outputs, Waiting::of(options), [=](Call &call) {
+            const at::Tensor flat = flattened(inputs.front());
+            if (all_have(inputs.front(), output.numel())) return call.reduce_scatter(output, flat, options.reduceOp);
+            std::int64_t first = 0;  // parts of different sizes
+            for (int rank = 0; rank < call.rank; ++rank)
+                first += inputs[0][static_cast<std::size_t>(rank)].numel();
+            TORCH_CHECK(inputs[0][static_cast<std::size_t>(call.rank)].numel() == output.numel(),
+                        "pccl: the output of a reduce-scatter needs the size of this rank's input");
+            call.all_reduce(flat, options.reduceOp);
+            call.after([flat, output, first] { output.copy_(flat.narrow(0, first, output.numel()).view(output.sizes())); });
+        });
 }
 
 Backend::WorkPtr Backend::_reduce_scatter_base(at::Tensor &output, at::Tensor &input, const c10d::ReduceScatterOptions &options) {
-    return start(c10d::OpType::_REDUCE_SCATTER_BASE, "pccl:_reduce_scatter_base", {input}, {output}, options.timeout,
+    return start(c10d::OpType::_REDUCE_SCATTER_BASE, "pccl:_reduce_scatter_base", {input}, {output}, Waiting::of(options),
                  [=](Call &call) { call.reduce_scatter(output, input, options.reduceOp); });
 }
 
@@ -416,7 +424,7 @@ std::vector<std::size_t> counts_of(const at::Tensor &tensor, const std::vector<s
 
 Backend::WorkPtr Backend::alltoall_base(at::Tensor &output, at::Tensor &input, std::vector<std::int64_t> &output_splits,
                                         std::vector<std::int64_t> &input_splits, const c10d::AllToAllOptions &options) {
-    return start(c10d::OpType::ALLTOALL_BASE, "pccl:all_to_all", {input}, {output}, options.timeout, [=](Call &call) {
+    return start(c10d::OpType::ALLTOALL_BASE, "pccl:all_to_all", {input}, {output}, Waiting::of(options), [=](Call &call) {
         TORCH_CHECK(output.scalar_type() == input.scalar_type(), "pccl: the output has ", output.scalar_type(), " and the input ",
                     input.scalar_type(), ". Give both the same type");
         const auto out = counts_of(output, output_splits, call.ranks, "output"),
@@ -430,7 +438,7 @@ Backend::WorkPtr Backend::alltoall(Tensors &outputs, Tensors &inputs, const c10d
     const auto size = static_cast<std::size_t>(getSize());
     TORCH_CHECK(outputs.size() == size && inputs.size() == size, "pccl: pass one input and one output for each of the ", size,
                 " ranks");
-    return start(c10d::OpType::ALLTOALL, "pccl:all_to_all", inputs, outputs, options.timeout, [=](Call &call) {
+    return start(c10d::OpType::ALLTOALL, "pccl:all_to_all", inputs, outputs, Waiting::of(options), [=](Call &call) {
         for (std::size_t i = 0; i < size; ++i) {
             TORCH_CHECK(outputs[i].scalar_type() == inputs[0].scalar_type() && inputs[i].scalar_type() == inputs[0].scalar_type(),
                         "pccl: give all tensors of an all-to-all the same type");
@@ -438,16 +446,13 @@ Backend::WorkPtr Backend::alltoall(Tensors &outputs, Tensors &inputs, const c10d
         if (!call.group()) return copy_parts(flattened(inputs), outputs);
         const Listed from = to_send(call, inputs, inputs[0], true);
         const Listed to = to_receive(call, outputs, inputs);
-        call.make(inputs[0], movable(inputs[0]), 1, pcclSum, [&](const auto &descriptor, const auto &how, auto &handle) {
-            return pcclAllToAllAsync(from.buffer, to.buffer, from.parts.data(), to.parts.data(), size, &descriptor, &how,
-                                     call.group()->comm(), &handle);
-        });
+        call.exchange(inputs[0], from.buffer, from.parts, to.buffer, to.parts);
     });
 }
 
 /// The library's errors name an all-reduce with these arguments a barrier.
 Backend::WorkPtr Backend::barrier(const c10d::BarrierOptions &options) {
-    return start(c10d::OpType::BARRIER, "pccl:barrier", {}, {}, options.timeout,
+    return start(c10d::OpType::BARRIER, "pccl:barrier", {}, {}, Waiting::of(options),
                  [=](Call &call) { call.all_reduce(at::zeros({1}, at::kChar), c10d::ReduceOp::BXOR); });
 }
 

@@ -104,10 +104,20 @@ public:
     WorkPtr recvAnysource(Tensors &tensors, int tag) override;
 
 private:
+    /// How the program waits for a call.
+    struct Waiting {
+        Waiting(std::chrono::milliseconds limit, bool at_once = false) : timeout(limit), blocks(at_once) {}
+        /// For a collective that is one call of the library.
+        template <class Options> static Waiting of(const Options &options) { return {options.timeout, !options.asyncOp}; }
+
+        std::chrono::milliseconds timeout;
+        bool blocks;
+    };
+
     /// Launches with `launch(call)`, and returns the handle.
     template <class Launch>
-    WorkPtr start(c10d::OpType type, const char *title, const Tensors &inputs, const Tensors &outputs,
-                  std::chrono::milliseconds timeout, Launch launch);
+    WorkPtr start(c10d::OpType type, const char *title, const Tensors &inputs, const Tensors &outputs, Waiting waiting,
+                  Launch launch);
     void set_group(std::shared_ptr<Group> group);
     WorkPtr receive(Tensors &tensors, std::optional<int> from, int tag);
     std::chrono::milliseconds limit(std::chrono::milliseconds timeout) const;

@@ -30,9 +30,9 @@ struct Backend::Call {
     const std::shared_ptr<Group> &group() const { return operation.group; }
     std::size_t size() const { return static_cast<std::size_t>(ranks); }
 
-    /// `make(descriptor, options, handle)` makes the library's asynchronous call for `count` elements of a tensor like this one.
-    /// `may_round`: the group's quantization applies to such a call.
-    template <class Make>
+    /// `make(function, descriptor, options, last)` calls one of the library's two functions for `count` elements of a tensor like
+    /// this one. `last` is that function's last argument. `may_round`: the group's quantization applies to such a call.
+    template <auto Blocking, auto Async, class Make>
     void make(const at::Tensor &like, Elements elements, std::size_t count, pcclRedOp_t op, Make make, bool may_round = false) {
         pcclReduceDescriptor_t descriptor{};
         descriptor.count = count * elements.each;
@@ -48,8 +48,12 @@ struct Backend::Call {
             options.quantization_block = quantization.block;
             options.quantization_scale = quantization.scale;
         }
+        if (operation.blocks && like.is_cpu()) {  // This thread moves the bytes, and wakes no other one.
+            const Deadline deadline(operation.timeout);
+            return group()->blocking(operation.name, deadline, [&] { return make(Blocking, descriptor, options, nullptr); });
+        }
         pcclAsyncReduceOp_t handle{};
-        group()->check(make(descriptor, options, handle), operation.name);
+        group()->check(make(Async, descriptor, options, &handle), operation.name);
         operation.waits.push_back([group = group().get(), handle, name = operation.name](const Deadline &deadline) {
             group->blocking(name, deadline, [&] { return pcclAwaitAsyncReduce(&handle, nullptr); });
             return true;
@@ -62,10 +66,11 @@ struct Backend::Call {
         if (!group()) return;
         const at::Tensor none = at::empty({0}, at::TensorOptions(at::kByte).device(at::kCPU));
         const auto empty_parts = equal_parts(0, 1);
-        make(none, movable(none), 0, pcclSum, [&](const auto &descriptor, const auto &options, auto &handle) {
-            return pcclGatherAsync(nullptr, nullptr, empty_parts.data(), empty_parts.size(), &descriptor, &group()->id_of(0),
-                                   &options, group()->comm(), &handle);
-        });
+        make<pcclGather, pcclGatherAsync>(none, movable(none), 0, pcclSum,
+                                          [&](auto function, const auto &descriptor, const auto &options, auto last) {
+                                              return function(nullptr, nullptr, empty_parts.data(), empty_parts.size(),
+                                                              &descriptor, &group()->id_of(0), &options, group()->comm(), last);
+                                          });
     }
 
     /// This rank's shard of `count` elements. After a loss, pcclGetEqualShard would report that the count is not divisible.
@@ -140,10 +145,10 @@ struct Backend::Call {
         const auto factor = factor_of(op);
         const at::Tensor from = factor ? to * *factor : to;
         keep(from);
-        make(
+        make<pcclAllReduceWithOptions, pcclAllReduceAsyncWithOptions>(
             to, how.elements, count_of(to), how.op,
-            [&](const auto &descriptor, const auto &options, auto &handle) {
-                return pcclAllReduceAsyncWithOptions(read(from), written(to), &descriptor, &options, group()->comm(), &handle);
+            [&](auto function, const auto &descriptor, const auto &options, auto last) {
+                return function(read(from), written(to), &descriptor, &options, group()->comm(), last);
             },
             true);
     }
@@ -163,9 +168,10 @@ struct Backend::Call {
         if (!group()) return copy_here(to, from);
         const Elements elements = movable(from);
         const pcclShard_t part = shard(count_of(to) * elements.each);
-        make(to, elements, count_of(to), pcclSum, [&](const auto &descriptor, const auto &options, auto &handle) {
-            return pcclAllGatherAsync(read(from), written(to), &descriptor, &part, &options, group()->comm(), &handle);
-        });
+        make<pcclAllGather, pcclAllGatherAsync>(
+            to, elements, count_of(to), pcclSum, [&](auto function, const auto &descriptor, const auto &options, auto last) {
+                return function(read(from), written(to), &descriptor, &part, &options, group()->comm(), last);
+            });
     }
 
     /// `input` has one part like `output` for each rank.
@@ -181,10 +187,10 @@ struct Backend::Call {
         const at::Tensor from = source(factor ? input * *factor : input, to, -static_cast<std::size_t>(rank) * output.nbytes());
         if (!group()) return copy_here(to, from);
         const pcclShard_t part = shard(count_of(from) * how.elements.each);
-        make(
+        make<pcclReduceScatter, pcclReduceScatterAsync>(
             to, how.elements, count_of(from), how.op,
-            [&](const auto &descriptor, const auto &options, auto &handle) {
-                return pcclReduceScatterAsync(read(from), written(to), &descriptor, &part, &options, group()->comm(), &handle);
+            [&](auto function, const auto &descriptor, const auto &options, auto last) {
+                return function(read(from), written(to), &descriptor, &part, &options, group()->comm(), last);
             },
             true);
     }
@@ -223,21 +229,28 @@ struct Backend::Call {
         move_parts(output, input, parts(counts, each), sends);
     }
 
+    /// `like` has the type and the device of both buffers.
+    void exchange(const at::Tensor &like, const void *from, const std::vector<pcclPart_t> &sends, void *to,
+                  const std::vector<pcclPart_t> &receives) {
+        make<pcclAllToAll, pcclAllToAllAsync>(like, movable(like), 1, pcclSum,
+                                              [&](auto function, const auto &descriptor, const auto &options, auto last) {
+                                                  return function(from, to, sends.data(), receives.data(), sends.size(),
+                                                                  &descriptor, &options, group()->comm(), last);
+                                              });
+    }
+
 private:
     void move_parts(const at::Tensor &output, const at::Tensor &input, const std::vector<pcclPart_t> &receives,
                     const std::vector<pcclPart_t> &sends) {
         keep(output);
         keep(input);
-        make(output, movable(input), 1, pcclSum, [&](const auto &descriptor, const auto &options, auto &handle) {
-            return pcclAllToAllAsync(read(input), written(output), sends.data(), receives.data(), sends.size(), &descriptor,
-                                     &options, group()->comm(), &handle);
-        });
+        exchange(input, read(input), sends, written(output), receives);
     }
 };
 
 template <class Launch>
 Backend::WorkPtr Backend::start(c10d::OpType type, const char *title, const Tensors &inputs, const Tensors &outputs,
-                                std::chrono::milliseconds timeout, Launch launch) {
+                                Waiting waiting, Launch launch) {
     TORCH_CHECK(finisher_, "pccl: the process group was destroyed. Create another one");
     TORCH_CHECK(!options_->deferred, "pccl: the process group has no members yet. Call reconfigure() first");
     if (group_) group_->check_whole();
@@ -246,7 +259,8 @@ Backend::WorkPtr Backend::start(c10d::OpType type, const char *title, const Tens
     auto operation = std::make_shared<Operation>();
     operation->group = group_;
     operation->name = name_in_python(title + sizeof "pccl:" - 1);
-    operation->timeout = limit(timeout);
+    operation->timeout = limit(waiting.timeout);
+    operation->blocks = waiting.blocks;
     operation->message = type == c10d::OpType::SEND || type == c10d::OpType::RECV || type == c10d::OpType::RECVANYSOURCE;
     operation->barrier = type == c10d::OpType::BARRIER;
     operation->sequence = operation->message ? sequence_.load() : ++sequence_;

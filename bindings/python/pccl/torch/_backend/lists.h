@@ -2,6 +2,7 @@
 #pragma once
 
 #include <algorithm>
+#include <cstring>
 #include <numeric>
 
 #include <sys/mman.h>
@@ -14,11 +15,20 @@ inline bool all_have(const Backend::Tensors &tensors, std::int64_t elements) {
     return std::ranges::all_of(tensors, [&](const at::Tensor &tensor) { return tensor.numel() == elements; });
 }
 
-/// Copies consecutive parts of a flat tensor to tensors.
+inline bool is_plain_memory(const at::Tensor &tensor, const at::Tensor &like) {
+    return tensor.is_cpu() && like.is_cpu() && tensor.layout() == at::kStrided && tensor.scalar_type() == like.scalar_type() &&
+           tensor.is_contiguous() && !tensor.is_conj() && !tensor.is_neg();
+}
+
+/// Copies consecutive parts of a flat tensor to tensors. PyTorch's copy of 16-bit floats takes twice as long as memcpy.
 inline void copy_parts(const at::Tensor &flat, const Backend::Tensors &to) {
     std::int64_t at = 0;
     for (const at::Tensor &tensor : to) {
-        tensor.copy_(flat.narrow(0, at, tensor.numel()).view(tensor.sizes()));
+        const at::Tensor part = flat.narrow(0, at, tensor.numel());
+        if (tensor.numel() > 0 && is_plain_memory(tensor, part) && is_plain_memory(part, tensor))
+            std::memcpy(tensor.data_ptr(), part.data_ptr(), part.nbytes());
+        else
+            tensor.copy_(part.view(tensor.sizes()));
         at += tensor.numel();
     }
 }
@@ -60,11 +70,10 @@ inline bool is_apart(const at::Tensor &tensor, const Backend::Tensors &from) {
 /// because the library takes a call for a large one if its parts are far apart.
 inline bool are_parts(const Backend::Tensors &tensors, const at::Tensor &like) {
     constexpr std::size_t kLeastBytes = std::size_t{64} << 10;
-    return like.is_cpu() && std::ranges::all_of(tensors, [&](const at::Tensor &tensor) {
-               return tensor.is_cpu() && tensor.layout() == at::kStrided && tensor.scalar_type() == like.scalar_type() &&
-                      tensor.nbytes() >= kLeastBytes && tensor.is_contiguous() && !tensor.is_conj() && !tensor.is_neg() &&
-                      Span(tensor).begin % static_cast<std::uintptr_t>(tensor.element_size()) == 0;
-           });
+    return std::ranges::all_of(tensors, [&](const at::Tensor &tensor) {
+        return is_plain_memory(tensor, like) && tensor.nbytes() >= kLeastBytes &&
+               Span(tensor).begin % static_cast<std::uintptr_t>(tensor.element_size()) == 0;
+    });
 }
 
 /// The list of a gather, a scatter or an all-to-all, as a buffer with one part for each rank.

@@ -176,6 +176,7 @@ bool Order::submit(const OperationPtr &operation) {
     operation->place_ = {call, ++submitted_};
     pending_.emplace(operation->place_, operation);
     unlaunched_.emplace(operation->place_, operation.get());
+    if (pending_.size() > 1) operation->blocks = false;
     if (caller) {
         lock.unlock();
         release(operation);

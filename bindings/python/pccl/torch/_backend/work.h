@@ -53,6 +53,8 @@ public:
     std::uint64_t sequence = 0;
     std::shared_ptr<Order> order;  ///< null for a message
     bool barrier = false;
+    /// Its launch returns only when the library's call has ended. Order clears this unless no other operation is pending.
+    bool blocks = false;
     std::atomic<bool> queued{false};  ///< a collective that was given to the Finisher
 
     /// Notes the tensors of the program that the operation reads and writes.
