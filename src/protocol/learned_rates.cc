@@ -16,7 +16,7 @@ constexpr double kLeastRingGain = 1.5;
 
 void LearnedRates::report(Time now, PeerId from, PeerId to, double mbit_per_s, bool is_limit) {
     Peak &peak = peaks_[{from, to}];
-    if (peak.current == 0 || now - peak.since > kPeriod) peak = {peak.current, 0, now, is_limit};
+    if (peak.current == 0 || now - peak.since > kPeriod) peak = {peak.current, 0, now};
     peak.current = std::max(peak.current, mbit_per_s);
     peak.is_limit = is_limit;
 }
@@ -74,8 +74,8 @@ double LearnedRates::fastest_among(const std::vector<PeerId> &ids) const {
 
 std::optional<std::vector<PeerId>> LearnedRates::best_ring(const std::vector<PeerId> &ids, const Places &places,
                                                            const LinkBook &links, Time now) const {
-    const bool is_scattered = places.sites.empty() || places.sites.back() + 1 == ids.size();
-    if (!is_scattered || !places.hosts.empty()) return std::nullopt;
+    const bool shares_a_site = !places.sites.empty() && !places.is_scattered();
+    if (shares_a_site || !places.hosts.empty()) return std::nullopt;
     const double fastest = fastest_among(ids);
     const auto has_slow_link = [&](PeerId from) {
         return std::ranges::any_of(ids, [&](PeerId to) { return kLeastRingGain * hope(from, to, fastest) <= fastest; });

@@ -182,8 +182,8 @@ Places Master::places_of(const std::vector<PeerId> &ids, bool with_learned) cons
     }
     if (with_learned && learns(ids)) rates_.fill_in(ids, links);
     Places places = find_places(members, std::move(links));
-    const bool scattered = !places.sites.empty() && places.sites.back() + 1 == ids.size();
-    if (scattered && ids.size() > options_.links.mesh) places.sites.clear();  // the list would only make the views longer
+    // The list would only make the views longer.
+    if (places.is_scattered() && ids.size() > options_.links.mesh) places.sites.clear();
     return places;
 }
 

@@ -36,6 +36,8 @@ struct Places {
         if (!sites.empty() && sites[a] != sites[b]) return far;
         return !hosts.empty() && hosts[a] == hosts[b] ? same_host : same_site;
     }
+    /// Returns whether each member is at a site of its own.
+    bool is_scattered() const { return !sites.empty() && sites.back() + 1 == sites.size(); }
     friend bool operator==(const Places &, const Places &) = default;
 };
 
