@@ -138,6 +138,24 @@ TEST_F(Gate, ShutsWhenTheProcessorIsTheLimit) {
     EXPECT_FALSE(gate.open(kind));
 }
 
+TEST_F(Gate, ShutsWhenThePathOnlySeemedSlow) {
+    deliver(5e7, 200ms);
+    send(1e9, 0.7);
+    ASSERT_TRUE(gate.open(kind));
+    deliver(3e8, 200ms, false);
+    EXPECT_NEAR(gate.path_rate(), 3e8, 1e7);
+    EXPECT_FALSE(gate.open(kind));
+}
+
+TEST_F(Gate, IgnoresTheCountersOfAnIdleLink) {
+    deliver(1.2e7, 10s);
+    const double rate = gate.path_rate();
+    now = now + Duration(100ms);
+    gate.observe(now, LinkWork{});
+    deliver(1.2e7, 100ms, false);
+    EXPECT_NEAR(gate.path_rate(), rate, rate / 20);
+}
+
 TEST_F(Gate, StaysOpenWhenABusyProcessorBeatsThePath) {
     deliver(5e7, 200ms);
     send(1e9, 0.1);

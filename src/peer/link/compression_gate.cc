@@ -2,6 +2,7 @@
 #include "peer/link/compression_gate.h"
 
 #include <algorithm>
+#include <utility>
 
 namespace pccl::peer {
 
@@ -35,6 +36,7 @@ CompressionGate::CompressionGate(Compression mode, Duration round_trip)
 void CompressionGate::observe(Time now, const LinkWork &work) {
     if (mode_ != Compression::automatic) return;
     watch_processor(now, work);
+    raise_rate(now, work);
     if (!work.busy || !work.path_limited) return limited_.reset();
     if (!limited_) {
         limited_ = {now, work};
@@ -50,6 +52,20 @@ void CompressionGate::observe(Time now, const LinkWork &work) {
             judge(kind, now);
     }
     limited_ = {now, work};
+}
+
+/// A path carries at least what it has just delivered. Processors that are busy for a moment make it seem slow, and compression
+/// would then keep them busy.
+void CompressionGate::raise_rate(Time now, const LinkWork &work) {
+    if (!work.busy) return latest_.reset();
+    if (latest_ && now - latest_->begin < window_) return;
+    const std::optional<Stretch> before = std::exchange(latest_, Stretch{now, work});
+    if (!before || bytes_per_s_ == 0 || now - before->begin >= 4 * window_) return;
+    const double achieved = static_cast<double>(work.delivered - before->at.delivered) / seconds(now - before->begin);
+    if (achieved <= bytes_per_s_) return;
+    bytes_per_s_ = achieved;
+    for (Kind &kind : kinds_)
+        judge(kind, now);
 }
 
 /// The codec may use so much of the thread that it limits all links. If this link then delivers less than its path carries, it

@@ -22,7 +22,7 @@ inline constexpr int kCompressions = 3;
 
 /// The work of a link since it was made.
 struct LinkWork {
-    std::uint64_t delivered = 0;  ///< bytes as sent, after compression
+    std::uint64_t delivered = 0;  ///< bytes as sent, after compression; only counted while `busy`
     std::uint64_t saved = 0;      ///< bytes saved by compression
     Duration codec{};             ///< time that this thread has spent in the codec, for all links
     bool busy = false;            ///< there is data to send over the link
@@ -70,6 +70,7 @@ private:
     };
     void judge(Kind &kind, Time now);
     void close(Kind &kind, Time now);
+    void raise_rate(Time now, const LinkWork &work);
     void watch_processor(Time now, const LinkWork &work);
 
     Compression mode_;
@@ -81,6 +82,7 @@ private:
         LinkWork at;
     };
     std::optional<Stretch> limited_;  ///< the time since the path began to limit the link
+    std::optional<Stretch> latest_;   ///< the time over which the delivered bytes are counted, whatever limits the link
     std::optional<Stretch> working_;  ///< the time over which the codec's share of the thread is measured
 };
 

@@ -128,7 +128,8 @@ void Link::judge_compression(Time now) {
     }
     const bool reads =
         receiver_limited_us <= std::exchange(receiver_limited_us_, receiver_limited_us) + kReceiverStall_us * lanes_.size();
-    work.path_limited = reads && (round_trip_ >= kLongPath && reports_tcp_health() ? outstanding > 0 : backlogged);
+    // A lane also waits to write while this thread has no core. Its socket is then empty.
+    work.path_limited = reads && outstanding > 0 && (backlogged || (round_trip_ >= kLongPath && reports_tcp_health()));
     compressor_.observe(now, work);
 }
 
