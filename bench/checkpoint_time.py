@@ -24,7 +24,7 @@ import torch
 
 import pccl
 import pccl.torch
-from pccl.torch._directory import _save_schedule
+from pccl.torch._checkpoint import _save_schedule
 
 Times = dict[str, list[float]]
 

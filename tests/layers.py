@@ -28,25 +28,18 @@ TRAIN_FILES = {"simd": "bytes", "settings": "config|definition|gossip_settings|m
 # The schedules only decide. They may include no other file of run and compute than these.
 SCHEDULES, FOR_SCHEDULES = "train/schedule/", ("train/run/clock.h", "train/compute/auto_rule.h")
 TORCH = "bindings/python/pccl/torch"
-# The order of the folders of pccl.torch, as in PARTS. Each has the modules outside it that count as a part of it.
-TORCH_PARTS = [
-    {"_base": ["_arguments"]},
-    {"_process_group": ["_build", "_distributed", "_reconfigure"], "_state": ["_masters", "_model"]},
-    {"_layouts": ["_island"]},
-    {"_training": ["_gossip", "_methods", "_trainer"]},
-    {"_directory": []},
-    {"_data_parallel": ["_gradients", "_hooks"], "_loop": []},
-    {"_frameworks": []},
-    {"__init__": ["_gpu_trial", "_lightning", "_old_names", "_status", "_transformers"]},
-]
+# The order of the folders of pccl.torch, as in PARTS. Its only other module is __init__.
+TORCH_PARTS = [{"_base"}, {"_backend", "_model"}, {"_trainer"}, {"_checkpoint"}, {"_hooks", "_loop"}, {"_frameworks"}, {"__init__"}]
+# Only this module of the Python package reads the stack, tracebacks or the heap.
+INTROSPECTS = f"{TORCH}/_base/_introspection.py"
+INTROSPECTION = {"_getframe", "_current_frames", "currentframe", "getouterframes", "walk_stack", "walk_tb", "extract_stack", "tb_frame",
+                 "f_back", "f_locals", "f_globals", "get_objects", "get_referrers", "get_referents", "co_code"}
 EXEMPT = "tools/dev/lint_exempt.txt"
 OF_PEER = re.compile(r"(^|\.)_?(peer|participant|loop|checkpointer)$")
 # The second has the private names of Lightning's own loops.
-WITH_PRIVATE_USES = ("_participant.py", "_lightning_private.py")
+WITH_PRIVATE_USES = ("_participant.py", "_private.py")
 # Other modules use at most this many members of a Loop, and assign no field of it or of a Role.
 LOOP_FILES, MOST_OF_LOOP, HAS_OWN_FIELDS = ("_loop_state.py", "_epoch_loop.py"), 20, re.compile(r"(^|\.)_?(loop|role)$")
-# Other modules use at most this many members of a Role and of the parts that move its tensors.
-ROLE_FILES, MOST_OF_ROLE = ("_role.py", "_replicas.py", "_tensors.py"), 35
 # The fields and methods of the ten largest classes. The numbers may only fall, and no other class may exceed the smallest sum.
 LARGEST_CLASSES = {
     ("src/protocol/master.h", "Master"): (56, 218),
@@ -214,7 +207,7 @@ def foreign_writes(text: str, name: str, is_of_frameworks: bool) -> list[tuple[i
     found = []
     for node in ast.walk(ast.parse(text)):
         if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store) and HAS_OWN_FIELDS.search(ast.unparse(node.value)):
-            found += [(node.lineno, f"{ast.unparse(node)} is assigned from outside")] * (name != "_lightning_private.py")
+            found += [(node.lineno, f"{ast.unparse(node)} is assigned from outside")] * (name != "_private.py")
         called = ast.unparse(node.func) if isinstance(node, ast.Call) else ""
         is_function = re.compile(r"lambda\b|functools\.(partial|wraps)\(").match
         if called in ("setattr", "replaced") and is_of_frameworks and not name.endswith("_patches.py"):
@@ -248,12 +241,19 @@ def check_loop(root: pathlib.Path) -> list[tuple[pathlib.Path, int, str]]:
 
 
 def check_role(root: pathlib.Path) -> list[tuple[pathlib.Path, int, str]]:
-    paths = [path for path in sorted((root / TORCH).rglob("*.py")) if path.name not in ROLE_FILES]
-    uses = [(path, node) for path in paths for node in ast.walk(ast.parse(path.read_text())) if isinstance(node, ast.Attribute)]
-    uses = [(path, node) for path, node in uses if re.search(r"(^|\.)_?role$", ast.unparse(node.value))]
-    found = [(path, node.lineno, f"{ast.unparse(node)} is private") for path, node in uses if node.attr.startswith("_")]
-    if len(used := sorted({node.attr for _, node in uses})) > MOST_OF_ROLE:
-        found.append((uses[-1][0], 0, f"other modules use {len(used)} members of a Role: {', '.join(used)}"))
+    """The layers above `_trainer` know a Role only by the groups of calls in _calls.py."""
+    paths = [path for path in sorted((root / TORCH).rglob("*.py")) if not path.is_relative_to(root / TORCH / "_trainer")]
+    why = "ask for a group of calls from _trainer/_calls.py instead of a Role"
+    return [(path, 0, why) for path in paths if re.search(r"\b(Role|_role|_replicas import)\b", path.read_text())]
+
+
+def check_introspection(root: pathlib.Path) -> list[tuple[pathlib.Path, int, str]]:
+    found = []
+    for path in sorted(set((root / TORCH).parent.rglob("*.py")) - {root / INTROSPECTS}):
+        for node in ast.walk(ast.parse(path.read_text())):
+            name = node.attr if isinstance(node, ast.Attribute) else node.name if isinstance(node, ast.alias) else ""
+            if name in INTROSPECTION or (name == "stack" and ast.unparse(node) == "inspect.stack"):
+                found.append((path, node.lineno, f"{name} reads the stack or the heap. Pass or observe the fact instead"))
     return found
 
 
@@ -276,21 +276,20 @@ def check_class_sizes(root: pathlib.Path) -> list[tuple[pathlib.Path, int, str]]
 
 def check_torch(root: pathlib.Path) -> list[tuple[pathlib.Path, int, str]]:
     ranks = {part: rank for rank, parts in enumerate(TORCH_PARTS) for part in parts}
-    part_of = {name: part for parts in TORCH_PARTS for part, modules in parts.items() for name in (part, *modules)}
     older = (root / EXEMPT).read_text().splitlines() if (root / EXEMPT).exists() else []
     found = []
     for path in sorted((root / TORCH).rglob("*.py")):
         if path.relative_to(root).as_posix() not in older:
             found += [(path, *packed) for packed in packed_assignments(path.read_text())]
         names = path.relative_to(root / TORCH).with_suffix("").parts
-        if (own := part_of.get(names[0])) is None:
+        if (own := names[0]) not in ranks or (len(names) == 1 and own != "__init__"):
             found.append((path, 0, f"is in no folder of pccl.torch: {', '.join(list(ranks)[:-1])}"))
             continue
         found += [(path, *write) for write in foreign_writes(path.read_text(), path.name, own == "_frameworks")]
         if path.name not in WITH_PRIVATE_USES:
             found += [(path, *use) for use in private_uses(path.read_text())]
         for number, imported in imports_of(path.read_text(), ["pccl", "torch", *names[:-1]]):
-            other = part_of.get("".join(imported[2:3]), "__init__")
+            other = folder if (folder := "".join(imported[2:3])) in ranks else "__init__"
             if imported[:2] == ["pccl", "torch"] and other != own and ranks[other] >= ranks[own]:
                 found.append((path, number, f"{own} may not use {'.'.join(imported)}"))
     return found
@@ -310,7 +309,7 @@ def check_tidiness(root):
 
 
 def breaches(root):
-    checks = check_layers, check_torch, check_loop, check_role, check_class_sizes, check_tidiness
+    checks = check_layers, check_torch, check_loop, check_role, check_introspection, check_class_sizes, check_tidiness
     for path, line, why in (breach for check in checks for breach in check(root)):
         yield f"{path.relative_to(root)}{f':{line}' if line else ''}: {why}"
 
@@ -320,10 +319,10 @@ def self_test():
     wrong = {
         f"{TORCH}/_loose.py": "",
         f"{TORCH}/_other/a.py": "",
-        f"{TORCH}/_state/a.py": "from .._loop._participant import Participant\n",
-        f"{TORCH}/_state/b.py": "def f():\n    from .. import _trainer\n",
-        f"{TORCH}/_state/c.py": "import pccl.torch\n",
-        f"{TORCH}/_loop/a.py": "from pccl.torch._data_parallel import _reduction\n",
+        f"{TORCH}/_model/a.py": "from .._loop._participant import Participant\n",
+        f"{TORCH}/_model/b.py": "def f():\n    from .. import _trainer\n",
+        f"{TORCH}/_model/c.py": "import pccl.torch\n",
+        f"{TORCH}/_loop/a.py": "from pccl.torch._hooks import _reduction\n",
         f"{TORCH}/_loop/b.py": "self._peer._role.close()\n",
         f"{TORCH}/_loop/c.py": "def f(peer: Any): ...\n",
         f"{TORCH}/_loop/d.py": "self._role.completes = True\n",
@@ -331,7 +330,9 @@ def self_test():
         f"{TORCH}/_loop/f.py": "self.size, self.given = 1, 0\n",
         f"{TORCH}/_loop/g.py": "self.size = self.given = 0\n",
         f"{TORCH}/_loop/e.py": "self._role._library.close()\n",
-        f"{TORCH}/_training/a.py": "".join(f"role.f{number}()\n" for number in range(36)),
+        f"{TORCH}/_checkpoint/a.py": "from .._trainer._role import Role\n",
+        f"{TORCH}/_checkpoint/b.py": "caller = sys._getframe(1)\n",
+        "bindings/python/pccl/b.py": "from gc import get_objects\n",
         "bindings/python/pccl/a.py": "class A:\n    def f(self):\n" + "".join(f"        self.a{number} = 0\n" for number in range(99)),
         "src/base/large.h": "class A {\n" + "".join(f"    int f{number}() const {{ return a{number}; }}\n    int a{number} = g(1, 2);\n" for number in range(50)) + "};\n",
         "src/peer/ops/engine.h": "class Engine {\n" + "".join(f"    int a{number};\n" for number in range(30)) + "};\n",
@@ -386,8 +387,9 @@ def self_test():
         "src/master/x.cc": "int s = ::accept(listener.get(), nullptr, nullptr);\n",
     }
     right = {
-        f"{TORCH}/_loop/a.py": "import torch\nfrom ... import _pccl\nfrom .._model import Model\nfrom . import b\n",
-        f"{TORCH}/_trainer.py": "from ._training._role import Role\n",
+        f"{TORCH}/_loop/a.py": "import torch\nfrom ... import _pccl\nfrom .._model._model import Model\nfrom . import b\n",
+        f"{TORCH}/_trainer/a.py": "from ._role import Role\n",
+        INTROSPECTS: "caller = sys._getframe(1)\n",
         "src/wire/a.cc": '#include "op/element.h"\n#include "base/ids.h"\n// a thread, #include <thread>, rand()\nint operand(int);\n',
         "src/protocol/b.cc": 'const char *words = "steady_clock is named here";\nint brand(int);\n#include "base/log.h"\nLogLevel level;\n',
         "src/master/c.cc": '#include <uv.h>\n#include <thread>\n#include "protocol/master.h"\n',

@@ -52,7 +52,7 @@ def real(run: Run, rate: float, seed: int) -> float:
         peer, model = Peer(run, rate, seed, rank), TASKS[run.task].initial(seed)
         module = torch.nn.ParameterList([torch.from_numpy(model)])
         with pccl.torch.Participant(method, module, master=master.join_string, **settings) as part:
-            part._role.report(pccl._pccl.StepReport(inner_memory=run.inner_memory))
+            part._calls.report(pccl._pccl.StepReport(inner_memory=run.inner_memory))
             while part.steps < run.steps:
                 count = run.sync_every - part.steps % run.sync_every
                 if not run.overlap:

@@ -1,5 +1,5 @@
 # The Python package: the extension module pccl._pccl, which contains the library, and the package's files. Among them are the sources
-# of the backend of torch.distributed, which is built on the user's machine (pccl/torch/_build.py) and uses the package's libpccl.so.
+# of the backend of torch.distributed, which is built on the user's machine (pccl/torch/_backend/_build.py) and uses the package's libpccl.so.
 #
 # Part of the library's build where nanobind is found (`make python` sees to that): python/ in the build folder is then a folder for
 # PYTHONPATH. By itself it is what `pip install ./bindings/python` builds; `pip install .` at the root is the same.

@@ -160,7 +160,15 @@ class Setting(NamedTuple):
 
 
 def methods_of(root: pathlib.Path) -> dict[str, dict[str, str]]:
-    return signatures(root / PACKAGE / "torch/_methods.py", root / PACKAGE / "torch/_gossip.py")
+    """Returns the arguments of each method, with the common ones behind its own."""
+    nodes = ast.parse((root / PACKAGE / "torch/_trainer/_common_settings.py").read_text()).body
+    table = next(node.value for node in nodes if isinstance(node, ast.AnnAssign) and isinstance(node.value, ast.Dict))
+    common = {ast.literal_eval(key): ast.unparse(value) for key, value in zip(table.keys, table.values, strict=True) if key}
+    of_model = next(ast.unparse(node) for node in nodes if isinstance(node, ast.ClassDef))
+    return {
+        method: own | {name: default for name, default in common.items() if method != "Local" or f" {name}:" in of_model}
+        for method, own in signatures(root / PACKAGE / "torch/_trainer/_methods.py").items()
+    }
 
 
 def settings_of(root: pathlib.Path) -> dict[str, Setting]:

@@ -36,7 +36,7 @@ Finding check_kernels(const device::Driver &driver, int number) {
             ""};
 }
 
-/// The result of bindings/python/pccl/torch/_gpu_trial.py, which prints each value behind a word that names it.
+/// The result of bindings/python/pccl/torch/_trainer/_gpu_trial.py, which prints each value behind a word that names it.
 struct Training {
     std::string way;     ///< "direct", "copied" or "skipped"; empty if the training has failed
     std::string result;  ///< the digest and PyTorch's version, or the reason
@@ -52,7 +52,7 @@ try:
     if missing := [name for name in ("torch", "pccl") if not importlib.util.find_spec(name)]:
         print("skipped", "python3 has no package", missing[0])
     else:
-        from pccl.torch._gpu_trial import main
+        from pccl.torch._trainer._gpu_trial import main
         main()
 except Exception as error:
     print("failed", type(error).__name__ + ":", *str(error).split(), flush=True)

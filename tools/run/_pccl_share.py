@@ -81,7 +81,7 @@ def _show_checkpoints(module: Any) -> None:
         own = original(folder)
         if not os.path.isdir(os.path.join(folder, "_pccl")):
             return own
-        return importlib.import_module("pccl.torch._frameworks._transformers_autosave").last_checkpoint(folder, own)
+        return importlib.import_module("pccl.torch._frameworks._transformers._autosave").last_checkpoint(folder, own)
 
     module.get_last_checkpoint = with_autosaves
 
@@ -94,7 +94,7 @@ def _note_seed_before(kind: Any) -> None:
     def noting(self: Any, *arguments: Any, **named: Any) -> None:
         _note_trainer()
         with contextlib.suppress(ImportError, AttributeError):  # `train` reports a missing or older package
-            importlib.import_module("pccl.torch._frameworks._facts").first_seed()
+            importlib.import_module("pccl.torch._checkpoint._autosaves._facts").first_seed()
         original(self, *arguments, **named)
 
     kind.__init__ = noting

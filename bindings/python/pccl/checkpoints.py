@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 def main() -> None:
-    from .torch._directory import _command
+    from .torch._checkpoint import _command
 
     _command.main()
 

@@ -29,7 +29,7 @@ import torch
 
 import pccl
 from pccl.torch import Participant
-from pccl.torch._directory import _save_schedule, _store
+from pccl.torch._checkpoint import _save_schedule, _store
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[3] / "tools/dev"))
 from processes import Master  # noqa: E402

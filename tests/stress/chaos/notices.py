@@ -33,7 +33,7 @@ def train(kind: str, directory: str, validation_s: float, file_s: float) -> None
     import torch
 
     from pccl.torch import Participant
-    from pccl.torch._directory import _store
+    from pccl.torch._checkpoint import _store
 
     def slowly(path, original=_store.make_durable):
         time.sleep(

@@ -1,4 +1,4 @@
-"""Training with little communication for PyTorch: a thin layer over the library's trainers.
+"""Training with little communication for PyTorch, on the library's trainers.
 
     import pccl, pccl.torch
 
@@ -32,47 +32,51 @@ except ModuleNotFoundError as error:
     _torch = None  # type: ignore[assignment]
 
 if _torch is not None or TYPE_CHECKING:
+    from ._base._stored_paths import register as _register_stored_paths
     from ._base._termination import shield_fork_server as _shield_fork_server
     from ._base._unfinished import Unfinished
-    from ._distributed import register as _register
-    from ._gossip import Gossip, PushSum
-    from ._gradients import all_reduce_gradients, flatten_tensors, unflatten_tensors
-    from ._hooks import ddp_hook, fsdp_all_reduce_hook, set_fsdp_hook
-    from ._island import Island, IslandError
-    from ._masters import copy_to_masters, masters_of
-    from ._methods import CO2, AsyncDiLoCo, AutoDiLoCo, DiLoCo, EagerDiLoCo, Local, SparseLoCo, StreamingDiLoCo
+    from ._backend._distributed import register as _register
+    from ._hooks._gradients import all_reduce_gradients, flatten_tensors, unflatten_tensors
+    from ._hooks._hooks import ddp_hook, fsdp_all_reduce_hook, set_fsdp_hook
+    from ._model._layouts._island import Island, IslandError
+    from ._model._masters import copy_to_masters, masters_of
+    from ._trainer import _methods
+    from ._trainer._methods import *
     from ._loop._participant import Participant
-    from ._reconfigure import reconfigure, reconfigure_handle, survivors
-    from ._data_parallel._sync_training import sync_training
-    from ._status import TrainerStatus
-    from ._trainer import Trainer
+    from ._backend._reconfigure import reconfigure, reconfigure_handle, survivors
+    from ._hooks._sync_training import sync_training
+    from ._trainer._status import TrainerStatus
+    from ._trainer._trainer import Trainer
 
 if _torch is not None:
     _register()
+    _register_stored_paths()
     _shield_fork_server()  # The program can start the server with its first loader, before it makes a Participant.
 
 if TYPE_CHECKING:  # PyTorch's most used names with their types; __getattr__ below gives the others the type Any
-    from ._frameworks._lightning import LightningCallback as LightningCallback
-    from ._frameworks._transformers import TransformersCallback as TransformersCallback
+    from ._frameworks._lightning._callback import LightningCallback as LightningCallback
+    from ._frameworks._transformers._callback import TransformersCallback as TransformersCallback
     from torch import *
     from torch import autograd as autograd, backends as backends, cuda as cuda, device as device, distributed as distributed, dtype as dtype
     from torch import bfloat16 as bfloat16, float16 as float16, float32 as float32, float64 as float64, int8 as int8, int32 as int32
     from torch import int64 as int64, nn as nn, no_grad as no_grad, optim as optim, uint8 as uint8, utils as utils
 
 __all__ = [
-    "CO2", "AsyncDiLoCo", "AutoDiLoCo", "DiLoCo", "EagerDiLoCo", "Fragments", "Gossip", "Graph", "Island", "IslandError", "Local", "Mean", "Merge",
-    "Newcomers", "NonFinite", "OuterOptimizer", "Participant", "Partners", "Penalty", "PushSum", "SparseLoCo", "StreamingDiLoCo", "Trainer", "TrainerStatus", "Unfinished", "Variance",
+    "Fragments", "Graph", "Island", "IslandError", "Mean", "Merge", "Newcomers", "NonFinite", "OuterOptimizer", "Participant",
+    "Partners", "Penalty", "Trainer", "TrainerStatus", "Unfinished", "Variance",
     "all_reduce_gradients", "copy_to_masters", "ddp_hook", "flatten_tensors", "fsdp_all_reduce_hook", "masters_of", "reconfigure",
     "reconfigure_handle", "survivors", "set_fsdp_hook", "sync_training", "unflatten_tensors",
 ]
-_CALLBACKS = {"LightningCallback": "._frameworks._lightning", "TransformersCallback": "._frameworks._transformers"}
+if _torch is not None or TYPE_CHECKING:
+    __all__ += _methods.__all__
+_CALLBACKS = {"LightningCallback": "._frameworks._lightning._callback", "TransformersCallback": "._frameworks._transformers._callback"}
 
 
 def __getattr__(name: str) -> Any:
     if _torch is None:
         missing("torch", "PyTorch", name)
     if name in ("ProcessGroupOptions", "ProcessGroupPCCL"):
-        from ._distributed import module
+        from ._backend._distributed import module
 
         return getattr(module(), name)
     if name in _CALLBACKS:  # each imports its framework

@@ -13,7 +13,7 @@ import pccl.torch
 import psutil
 import pytest
 import torch
-from pccl.torch._directory import _command
+from pccl.torch._checkpoint import _command
 from saving import steps_in
 from world import Child, free_port, program, until
 
@@ -372,17 +372,17 @@ def with_lightning(net, folder, seed, lr):
     trainer.fit(module, torch.utils.data.DataLoader(rows, 8))
 globals()[sys.argv[1]] = __import__(sys.argv[1])
 globals()[sys.argv[1]].Trainer, torch.optim.AdamW([torch.zeros(1)])  # their imports come before the forks
-import pccl, pccl.torch._directory._command
+import pccl, pccl.torch._checkpoint._command
 for number, line in enumerate(pathlib.Path("starts").read_text().splitlines()):  # each child is one start of the same command
     if os.fork():
         assert os.wait()[1] == 0
         continue
     *settings, edit = json.loads(line)
     if edit.isdecimal():
-        pccl.torch._directory._command.main(["roll-back", settings[0], edit])
+        pccl.torch._checkpoint._command.main(["roll-back", settings[0], edit])
     elif edit:
         pathlib.Path(__file__).write_text(pathlib.Path(__file__).read_text() + edit)
-    pccl.torch._directory._save_schedule.PACE = pccl.torch._directory._save_schedule.Pace(longest_s=0)
+    pccl.torch._checkpoint._save_schedule.PACE = pccl.torch._checkpoint._save_schedule.Pace(longest_s=0)
     with pccl.MasterNode("127.0.0.1:0") as node:
         node.run()
         os.environ.update(PCCL_MASTER=node.join_string, PCCL_LEAVE_FILE="", PCCL_OLD_RUN="load" * (number in (1, 8, 10)))

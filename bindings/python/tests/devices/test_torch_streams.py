@@ -98,7 +98,7 @@ def trains(emulator, rank, master):
             assert (weight.detach().cpu() == -2).all()
     assert sum("through host memory" in str(each.message) for each in seen) == (0 if on_gpu else 1)
     if on_gpu:  # a rank of FSDP without shards
-        from pccl.torch._model import Model
+        from pccl.torch._model._model import Model
 
         model = Model([("w", torch.nn.Parameter(torch.empty(0, device="standin")))], False, False)
         assert [mirror.memory.is_cuda for mirror in model.trained] == [True]
@@ -408,7 +408,7 @@ def saves_in_the_background(emulator, rank, master, folder, edit):
 
     import pccl.torch
     import torch
-    from pccl.torch._directory import _background_copy, _writer
+    from pccl.torch._checkpoint._directory import _background_copy, _writer
     from saving import pace
 
     class Counting(torch.optim.Optimizer):

@@ -21,7 +21,7 @@ assert _spec and _spec.loader
 tables: Any = importlib.util.module_from_spec(_spec)
 _spec.loader.exec_module(tables)
 
-SETTINGS, METHODS = f"{tables.PACKAGE}/torch/_base/_settings.py", f"{tables.PACKAGE}/torch/_methods.py"
+SETTINGS, METHODS = f"{tables.PACKAGE}/torch/_base/_settings.py", f"{tables.PACKAGE}/torch/_trainer/_methods.py"
 METHOD_NUMBERS = {
     "Local": 0, "DiLoCo": 1, "AsyncDiLoCo": 2, "EagerDiLoCo": 3, "StreamingDiLoCo": 4, "CO2": 5, "Gossip": 6, "PushSum": 7,
     "SparseLoCo": 8, "AutoDiLoCo": 9,

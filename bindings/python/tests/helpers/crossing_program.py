@@ -31,7 +31,7 @@ import torch.distributed as dist
 import transformers
 from fsspec.implementations.local import LocalFileSystem
 from lightning.pytorch import callbacks, strategies
-from pccl.torch._directory import _objects
+from pccl.torch._checkpoint._directory import _objects
 from pccl.torch._frameworks._callback import Callback
 from saving import listed, pace
 from torch.distributed.fsdp import FullyShardedDataParallel, fully_shard

@@ -7,7 +7,7 @@ import pccl
 import pccl.torch
 import safetensors
 import torch
-from pccl.torch._directory import _save_schedule
+from pccl.torch._checkpoint import _save_schedule
 from training import seeded
 
 

@@ -13,7 +13,7 @@ import torch
 from moto.s3.exceptions import PreconditionFailed
 from moto.s3.responses import S3Response
 from moto.server import ThreadedMotoServer
-from pccl.torch._directory import _save_schedule, _store
+from pccl.torch._checkpoint import _save_schedule, _store
 from saving import Net, alone, listed
 
 URL = "s3://bucket/runs/a"

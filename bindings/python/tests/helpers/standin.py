@@ -19,7 +19,7 @@ def built():
 
     library = FOLDER / f"torch_device-{torch.__version__}.so"
     if not library.exists() or library.stat().st_mtime < SOURCE.stat().st_mtime:
-        from pccl.torch import _build  # it registers the backend, for the devices that exist by then
+        from pccl.torch._backend import _build  # it registers the backend, for the devices that exist by then
 
         links = ["-L", _build._of_torch("lib", "libc10.so"), "-ltorch_cpu", "-lc10"]
         subprocess.run([*_build._compiler(), *_build._flags(), "-O0", "-shared", SOURCE, "-o", library, *links], check=True)

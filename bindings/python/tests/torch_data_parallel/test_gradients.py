@@ -7,7 +7,8 @@ torch = pytest.importorskip("torch", reason="PyTorch is not installed: tests of 
 from world import all_at_once, finish, script, world  # noqa: E402
 
 import pccl  # noqa: E402
-from pccl.torch import _gradients, all_reduce_gradients, flatten_tensors, unflatten_tensors  # noqa: E402
+from pccl.torch._hooks import _gradients  # noqa: E402
+from pccl.torch import all_reduce_gradients, flatten_tensors, unflatten_tensors  # noqa: E402
 
 
 @pytest.fixture(scope="module")

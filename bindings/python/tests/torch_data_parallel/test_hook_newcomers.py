@@ -144,7 +144,7 @@ def test_newcomer_receives_tables_of_any_length(master: str, kind: str, size: in
 
 
 def test_oversized_state_is_refused_with_a_remedy(master: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pccl.torch._state._program_state._MOST_UNPACKED", 100)
+    monkeypatch.setattr("pccl.torch._model._program_state._MOST_UNPACKED", 100)
     with pytest.raises(pccl.PCCLError, match="Leave constant tables out"):
         admit(master, training(5), training(0)).result()
 
@@ -153,7 +153,7 @@ def test_members_continue_if_a_newcomer_cannot_unpack_their_state(master, monkey
     def unpack(packed):
         raise MemoryError("no room for the record")
 
-    monkeypatch.setattr("pccl.torch._data_parallel._sync_training.Record", unpack)
+    monkeypatch.setattr("pccl.torch._hooks._sync_training.Record", unpack)
     with pytest.raises(MemoryError, match="no room for the record"):
         admit(master, training(5), training(0)).result()
 

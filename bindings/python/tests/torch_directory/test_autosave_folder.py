@@ -12,12 +12,12 @@ import time
 
 import pytest
 from pccl import _runner
-from pccl.torch._directory import _command
-from pccl.torch._frameworks import _autosave_folder, _facts
-from pccl.torch._frameworks._autosave_folder import AutosaveFolder, found_for_command
-from pccl.torch._frameworks._facts import flat
-from pccl.torch._frameworks._neighbours import Neighbours
-from pccl.torch._frameworks._training import DATA, MODEL, OPTIMIZER, changes
+from pccl.torch._checkpoint import _command
+from pccl.torch._checkpoint._autosaves import _autosave_folder, _facts
+from pccl.torch._checkpoint._autosaves._autosave_folder import AutosaveFolder, found_for_command
+from pccl.torch._checkpoint._autosaves._facts import flat
+from pccl.torch._checkpoint._autosaves._neighbours import Neighbours
+from pccl.torch._checkpoint._autosaves._training import DATA, MODEL, OPTIMIZER, changes
 
 
 def write(folder):

@@ -7,7 +7,8 @@ import pccl.torch as methods
 import pytest
 import torch
 from pccl import MasterNode
-from pccl.torch._directory import _catalogue, _objects, _snapshot
+from pccl.torch._checkpoint import _catalogue
+from pccl.torch._checkpoint._directory import _objects, _snapshot
 from saving import Net, Program, alone, exported, folders, manifest_of, pace, steps_in
 from world import all_at_once, until
 
@@ -296,4 +297,4 @@ def test_departure_has_the_step_of_its_stored_model(tmp_path):
         assert Program(f"127.0.0.1:{node.port}", tmp_path, 10_000, methods.AutoDiLoCo).train(None, drain).exit == 75
         again = Program(f"127.0.0.1:{node.port}", tmp_path, 10_000, methods.AutoDiLoCo).peer
         with again:
-            assert exported(tmp_path)[0] == min(again._role.run.record.outer_step, again.steps)
+            assert exported(tmp_path)[0] == min(again._calls.run.record.outer_step, again.steps)

@@ -4,7 +4,8 @@ import errno
 import shutil
 
 import pytest
-from pccl.torch._directory import _checkpoint, _exit, _resume, _saver, _store
+from pccl.torch._checkpoint import _exit, _store
+from pccl.torch._checkpoint._directory import _checkpoint, _resume, _saver
 from saving import Program, alone, exported, folders, pace
 from world import until
 
@@ -70,7 +71,7 @@ def sleep_through_end(master, directory, monkeypatch, meanwhile, at_end=lambda: 
 def finish_by_restart(master, directory, program, unsaved):
     """Another peer loads the final checkpoint, and so finishes the run, but fails to export the model."""
     Program(master, directory).train()
-    until(lambda: program.peer._loop_autosave.saver._role.run.is_finished)
+    until(lambda: program.peer._loop_autosave.saver._calls.run.is_finished)
     unsaved.clear()
 
 

@@ -14,7 +14,8 @@ import time
 import pytest
 import safetensors.torch
 import torch
-from pccl.torch._directory import _catalogue, _checkpoint, _job, _store
+from pccl.torch._checkpoint import _catalogue, _job, _store
+from pccl.torch._checkpoint._directory import _checkpoint
 from saving import Net, Program, alone, exported, folders, manifest_of, pace, steps_in
 
 

@@ -12,7 +12,8 @@ import pccl.torch as methods
 import pytest
 import torch
 import torch.distributed as dist
-from pccl.torch._directory import _background_copy, _resume, _snapshot, _store
+from pccl.torch._checkpoint import _store
+from pccl.torch._checkpoint._directory import _background_copy, _resume, _snapshot
 from saving import Net, Program, alone, exported, folders, pace, steps_in
 from world import Master, torch_processes
 from world import program as tool

@@ -14,8 +14,9 @@ import pytest
 import safetensors.torch
 import torch
 from pccl.torch import AutoDiLoCo, Participant
-from pccl.torch._directory import _catalogue, _checkpoint, _claim, _command, _export, _resume, _saver, _store, _writer
-from pccl.torch._loop import _autosave
+from pccl.torch._checkpoint import _catalogue, _claim, _command, _store
+from pccl.torch._checkpoint._directory import _checkpoint, _export, _resume, _saver, _writer
+from pccl.torch._loop._saves import _directory_saves as _autosave
 from saving import Program, alone, exported, folders, listed, manifest_of, pace, steps_in
 from world import all_at_once, await_newcomer, script, torch_processes, until
 
@@ -67,9 +68,9 @@ def test_last_save_keeps_trying(tmp_path, monkeypatch):
 def test_unsaved_model_fails_the_process(tmp_path, then, status):
     source = f"""
         import sys, torch, pccl.torch
-        pccl.torch._directory._save_schedule.PACE = pccl.torch._directory._save_schedule.Pace(retries_s=(0,), patience_s=0)
+        pccl.torch._checkpoint._save_schedule.PACE = pccl.torch._checkpoint._save_schedule.Pace(retries_s=(0,), patience_s=0)
         with pccl.torch.Participant(pccl.torch.Local, torch.nn.Linear(1, 1), total_steps=1, checkpoint_dir=sys.argv[1]) as peer:
-            pccl.torch._directory._store._Disk._fill = None
+            pccl.torch._checkpoint._store._Disk._fill = None
             peer.step()
         unclosed = open(sys.argv[1] + "/notes", "w")
         unclosed.write("kept")
@@ -303,7 +304,7 @@ def test_member_follows_two_roll_backs(master, tmp_path, is_shared):
 
     def step(program):
         steps.append(program.peer.steps)
-        if program.peer._role.run.record.rollbacks < 2:
+        if program.peer._calls.run.record.rollbacks < 2:
             spoil(program)
             time.sleep(0.1 if program.peer.steps < 24 else 1)
 
@@ -417,7 +418,7 @@ def test_only_an_exported_model_excuses_a_failed_last_save(master, tmp_path, mon
         if restart_exports:
             monkeypatch.setattr(_store._Disk, "_fill", fill)
         Program(master, tmp_path).train()
-        until(lambda: saver._role.run.is_finished)
+        until(lambda: saver._calls.run.is_finished)
         return await_team(saver)
 
     def fail_export(program):
@@ -466,8 +467,10 @@ def test_base_is_exported_only_at_the_first_save_and_the_end(tmp_path, monkeypat
 
 def test_save_without_free_memory_goes_through_a_file(tmp_path, monkeypatch, capfd):
     monkeypatch.setattr(pccl._pccl, "available_memory", lambda: 10)
-    monkeypatch.setattr("pccl.torch._directory._snapshot._allocate", None)
-    monkeypatch.setattr("pccl.torch._directory._resume.SMALL_BYTES", 0)  # or the resume reads so small a checkpoint into memory
+    monkeypatch.setattr("pccl.torch._checkpoint._directory._snapshot._allocate", None)
+    monkeypatch.setattr(
+        "pccl.torch._checkpoint._directory._resume.SMALL_BYTES", 0
+    )  # or the resume reads so small a checkpoint into memory
     alone(tmp_path, 10)
     assert alone(tmp_path).values() == alone(None).values() == exported(tmp_path)[1]
     assert "each save blocks" in capfd.readouterr().err

@@ -12,7 +12,7 @@ import pccl.torch
 import pytest
 import torch
 from pccl.torch._loop._loop_state import Framework
-from pccl.torch._state._program_state import Hooks
+from pccl.torch._model._program_state import Hooks
 from world import all_at_once, program, script, until
 
 

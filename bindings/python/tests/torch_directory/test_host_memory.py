@@ -8,7 +8,8 @@ import time
 import pccl.torch
 import pytest
 import torch
-from pccl.torch._directory import _budget, _held, _job, _resume, _saver, _snapshot, _store
+from pccl.torch._checkpoint import _budget, _job, _store
+from pccl.torch._checkpoint._directory import _held, _resume, _saver, _snapshot
 from pccl.torch._loop import _data_check, _epoch_order
 from saving import Net, alone, exported, folders, pace, steps_in
 from torch.utils import data

@@ -6,10 +6,10 @@ test_autosave_folder.py has it with files, and test_share.py with trainers.
 import dataclasses
 
 import pytest
-from pccl.torch._frameworks import _training as groups
-from pccl.torch._frameworks._experiment import experiment_of
-from pccl.torch._frameworks._match import Autosave, Program, match
-from pccl.torch._frameworks._training import Training
+from pccl.torch._checkpoint._autosaves import _training as groups
+from pccl.torch._checkpoint._autosaves._experiment import experiment_of
+from pccl.torch._checkpoint._autosaves._match import Autosave, Program, match
+from pccl.torch._checkpoint._autosaves._training import Training
 
 FACTS = {
     groups.PROGRAM: {"command": "a", groups.LAUNCHED: "a"},

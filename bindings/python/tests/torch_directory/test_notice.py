@@ -9,7 +9,7 @@ import time
 import pccl.torch
 import pytest
 import torch
-from pccl.torch._directory import _catalogue, _job, _reading, _store
+from pccl.torch._checkpoint import _catalogue, _job, _reading, _store
 from saving import Program, alone, exported, folders, manifest_of, pace, steps_in
 from world import all_at_once, until
 

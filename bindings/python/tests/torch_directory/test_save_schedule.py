@@ -3,7 +3,7 @@
 import random
 
 import pytest
-from pccl.torch._directory._save_schedule import (
+from pccl.torch._checkpoint._save_schedule import (
     Copied,
     Costs,
     Effect,
@@ -21,7 +21,7 @@ from pccl.torch._directory._save_schedule import (
     stops_running_save,
     writes_model_first,
 )
-from pccl.torch._training._record import Outcome
+from pccl.torch._trainer._record import Outcome
 
 ALONE, IN_TURNS = Stepped(takes_turns=False, is_idle=True), Stepped(takes_turns=True, is_idle=True)
 

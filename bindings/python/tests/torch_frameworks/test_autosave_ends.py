@@ -13,7 +13,7 @@ import pccl.torch
 import pytest
 import torch
 import transformers
-from pccl.torch._frameworks import _autosave_folder
+from pccl.torch._checkpoint._autosaves import _autosave_folder
 from saving import pace
 from torch.utils import data
 from world import until
@@ -90,7 +90,7 @@ def settings_for(master):
 @pytest.fixture(autouse=True)
 def seeded(monkeypatch):
     """Without a seed, other samples of Transformers could be another shuffle."""
-    monkeypatch.setattr("pccl.torch._frameworks._transformers_autosave.first_seed", lambda: 0)
+    monkeypatch.setattr("pccl.torch._frameworks._transformers._autosave.first_seed", lambda: 0)
 
 
 @pytest.fixture(params=[with_transformers, with_lightning], ids=["transformers", "lightning"])

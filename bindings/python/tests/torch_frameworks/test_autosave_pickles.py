@@ -9,7 +9,7 @@ import numpy
 import pccl.torch
 import pytest
 import torch
-from pccl.torch._frameworks import _autosave_folder
+from pccl.torch._checkpoint._autosaves import _autosave_folder
 
 ALLOW = "TORCH_FORCE_NO_WEIGHTS_ONLY_LOAD"
 

@@ -11,7 +11,7 @@ import torch
 import transformers
 from frameworks import in_processes, processes
 from lightning.pytorch.callbacks import EarlyStopping, ModelCheckpoint
-from pccl.torch._frameworks import _transformers_best
+from pccl.torch._frameworks._transformers import _best as _transformers_best
 from pccl.torch._loop._data_check import describe_validation, validate_alike
 from torch import nn
 from world import await_newcomer

@@ -3,7 +3,7 @@
 import pccl.torch
 import pytest
 from frameworks import WithLightning, WithTransformers
-from pccl.torch._frameworks import _autosave_folder
+from pccl.torch._checkpoint._autosaves import _autosave_folder
 
 IN_EPOCHS = {WithTransformers: {"max_steps": -1, "num_train_epochs": 1}, WithLightning: {"max_steps": -1, "max_epochs": 1}}
 both = pytest.mark.parametrize("kind", IN_EPOCHS)

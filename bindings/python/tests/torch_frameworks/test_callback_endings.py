@@ -14,7 +14,7 @@ import pytest
 import transformers
 from frameworks import WithAccelerate, WithLightning, WithTransformers, in_processes, processes, rows
 from lightning.pytorch.callbacks import EarlyStopping, LambdaCallback, ModelCheckpoint, Timer
-from pccl.torch._training._record import RunState
+from pccl.torch._trainer._record import RunState
 from test_frameworks import new_run
 from test_orders import Fleet
 from world import free_port, until

@@ -16,7 +16,9 @@ import torch
 import transformers
 from frameworks import WithLightning, WithTransformers, in_processes, processes
 from lightning.pytorch.callbacks import BaseFinetuning, EarlyStopping, GradientAccumulationScheduler, LambdaCallback
-from pccl.torch._frameworks import _lightning_patches, _transformers_patches, _transformers_private
+from pccl.torch._frameworks._lightning import _patches as _lightning_patches
+from pccl.torch._frameworks._transformers import _patches as _transformers_patches
+from pccl.torch._frameworks._transformers import _private as _transformers_private
 from world import await_newcomer
 
 

@@ -82,7 +82,7 @@ def loses_source(number, name, master, folder, events):
         if number == 0 and step == 1:
             call_newcomer(master, events[1])
         if number == 0 and step == 13:
-            pccl.torch._model.Mirror.update = lambda _: os.kill(os.getpid(), signal.SIGKILL)
+            pccl.torch._model._model.Mirror.update = lambda _: os.kill(os.getpid(), signal.SIGKILL)
             call_newcomer(master, events[2])
         if number == 0 and name.startswith("auto_") and len(pccl.read_status(master)["members"]) == 3:
             os.kill(os.getpid(), signal.SIGKILL)  # an admission during its pause does not ask the program

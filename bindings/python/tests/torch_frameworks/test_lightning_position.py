@@ -5,7 +5,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from pccl.torch._frameworks._lightning_position import Epochs, Iterators, Join, Move, Position, Progress, position_after_join
+from pccl.torch._frameworks._lightning._position import Epochs, Iterators, Join, Move, Position, Progress, position_after_join
 
 KEEP, RANDOM, REMAKE = Iterators.KEEP, Iterators.RESTORE_RANDOM, Iterators.REMAKE
 TEN, PAIRS, GROWING = Epochs(10, lambda _: 1), Epochs(10, lambda _: 2), Epochs(10, lambda epoch: 4 if epoch else 1)

@@ -9,7 +9,7 @@ import pytest
 import torch
 from frameworks import in_processes
 from lightning.pytorch.callbacks import LambdaCallback
-from pccl.torch._frameworks._lightning_pace import UpdatePace
+from pccl.torch._frameworks._lightning._pace import UpdatePace
 from torch import nn
 from torch.utils import data
 

@@ -97,7 +97,7 @@ def train(own, method="auto", width=12, steps=40, late=(), stop=None, dies=None,
     mine = next(one for name, one in model.named_parameters() if name.endswith("1.weight"))
     assert torch.equal(outer, mine.to_local() if hasattr(mine, "to_local") else mine)
     values = [whole(one).numpy() for one in model.parameters()]
-    return {"values": values, "first": first, "most": most, "read": read, "recut": peer._role.model.is_recut}
+    return {"values": values, "first": first, "most": most, "read": read, "recut": peer._model.is_recut}
 
 
 def process(own, body, arguments):

@@ -14,7 +14,7 @@ import pccl
 import pytest
 import torch
 from pccl.torch import DiLoCo, Participant
-from pccl.torch._directory import _command
+from pccl.torch._checkpoint import _command
 from torch import nn
 from torch.optim import lr_scheduler
 from torch.utils import data

@@ -3,7 +3,7 @@
 import pytest
 from pccl.torch._loop._life import Departure, Event, Life, Owner, Phase, Place
 from pccl.torch._loop._restore import epoch_after_return
-from pccl.torch._training._record import StopCause
+from pccl.torch._trainer._record import StopCause
 
 IN_BODY = "JOIN ENTER SETTLE BODY"
 OPEN, WITHIN = "before the body of its epoch has returned", "within a step"

@@ -6,7 +6,6 @@ import pccl.torch
 import pytest
 import torch
 from pccl._enums import Method
-from pccl.torch._training._traits import TRAITS
 
 
 class Fixed(pccl.torch.DiLoCo):
@@ -45,7 +44,7 @@ def test_trainer_has_the_tensors_of_the_optimizer(master: str, kind: str) -> Non
         assert list(peer.method.outer_parameters()) == ["weight", "bias", "optimizer parameter 0"]
 
 
-def test_every_method_has_a_row_of_traits() -> None:
-    assert set(TRAITS) == set(Method)
+def test_every_method_has_a_class_with_its_traits() -> None:
+    assert {kind._METHOD for kind in pccl.torch.Trainer.__subclasses__()} == set(Method)
     for kind in pccl.torch.Trainer.__subclasses__():
-        assert TRAITS[kind._METHOD].has_full_sync == hasattr(kind, "synchronize")
+        assert kind._TRAITS.has_full_sync == hasattr(kind, "synchronize")

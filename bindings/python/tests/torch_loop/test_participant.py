@@ -12,7 +12,8 @@ import pccl.torch
 import pytest
 import torch
 from older_states import with_checksums
-from pccl.torch._state import _schedule, _state_bytes
+from pccl.torch._model import _state_bytes
+from pccl.torch._model._schedules import _schedule
 from world import await_newcomer
 
 

@@ -8,9 +8,9 @@ import pytest
 import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from pccl.torch._state._encoding import decode, encode, unsent
-from pccl.torch._state._schedule import advance, steps_by_itself
-from pccl.torch._state._schedule_part import Schedules
+from pccl.torch._model._encoding import decode, encode, unsent
+from pccl.torch._model._schedules._schedule import advance, steps_by_itself
+from pccl.torch._model._schedules._schedule_part import Schedules
 from torch.optim import lr_scheduler as lr
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*lr_scheduler.step")

@@ -11,8 +11,8 @@ import pytest
 import torch
 from pccl._pccl import WeightUnit
 from pccl.torch import AutoDiLoCo, Participant
-from pccl.torch._state._schedule_pace import Pacer
-from pccl.torch._training import _role
+from pccl.torch._model._schedules._schedule_pace import Pacer
+from pccl.torch._trainer import _role
 from torch import nn
 from torch.optim import lr_scheduler
 from torch.utils.data import DataLoader

@@ -5,7 +5,7 @@ import functools
 
 import pytest
 import torch
-from pccl.torch._state._step_rates import StepRates, can_scale
+from pccl.torch._model._schedules._step_rates import StepRates, can_scale
 from torch import optim
 
 BETAS = {"betas": (0.9**4, 0.999)}

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 import torch
-from pccl.torch._frameworks._lightning_division import DividedStep, place_in_step
+from pccl.torch._frameworks._lightning._division import DividedStep, place_in_step
 from pccl.torch._loop._clip_watch import ClipWatch
 from pccl.torch._loop._whole_step import WholeStep, multiply_gradients
 from torch import nn

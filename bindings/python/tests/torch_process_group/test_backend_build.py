@@ -16,7 +16,7 @@ import pytest
 from test_process_groups import KILLED, built, pccl, torch  # noqa: F401
 from world import finish, script, until
 
-from pccl.torch import _build, _distributed  # isort: skip
+from pccl.torch._backend import _build, _distributed  # isort: skip
 
 COMPILER = """#!/bin/sh
 # Writes half of its output, notes its process id, and waits for the file "go" to write the rest.

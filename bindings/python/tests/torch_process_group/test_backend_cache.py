@@ -10,7 +10,7 @@ import pccl
 import pytest
 
 # By its path, because pccl.torch imports PyTorch.
-spec = importlib.util.spec_from_file_location("cache", pathlib.Path(pccl.__file__).parent / "torch/_process_group/_cache.py")
+spec = importlib.util.spec_from_file_location("cache", pathlib.Path(pccl.__file__).parent / "torch/_backend/_cache.py")
 cache = importlib.util.module_from_spec(spec)
 spec.loader.exec_module(cache)
 pytestmark = pytest.mark.filterwarnings("error")

@@ -24,7 +24,7 @@ torch = pytest.importorskip("torch")
 import torch.distributed as dist  # noqa: E402
 
 import pccl.torch  # noqa: E402
-from pccl.torch._process_group._succession import store_of  # noqa: E402
+from pccl.torch._backend._succession import store_of  # noqa: E402
 
 SOME = "all_reduce_sum or all_gather or gather or scatter or all_to_all or broadcast or send_recv or barrier or no_sync or reduce_product"
 _LIMIT = datetime.timedelta(seconds=60)
@@ -147,7 +147,7 @@ def _lose_twice(rank, late, most_s):
 
 
 def test_reconfigure_waits_until_the_loss_is_reported():
-    from pccl.torch._process_group._succession import Succession
+    from pccl.torch._backend._succession import Succession
 
     class Membership:
         name, handle_of, why_cut_off = "group", str, str

@@ -10,7 +10,7 @@ import struct
 import time
 
 import pytest
-from pccl.torch._process_group._meeting import silence_s
+from pccl.torch._backend._meeting import silence_s
 from test_process_groups import KILLED, LIMIT, built, die, dist, in_processes, meet, pccl, see_loss, torch, total  # noqa: F401
 from world import until
 

@@ -508,7 +508,7 @@ def _listen_to_store(rank: int, store: Any) -> None:
 
         get, add, check, multi_get = store.get, store.add, store.check, store.multi_get
 
-    from pccl.torch._process_group._meeting import Meeting
+    from pccl.torch._backend._meeting import Meeting
 
     joined = []
     Meeting(Tapped(), rank, 2, [], LIMIT, bool).hold("", False, [], lambda master, *_: joined.append(master) or "")

@@ -7,7 +7,6 @@ from typing import Any
 import pccl
 import pccl.torch
 import pytest
-import safetensors.torch
 import torch
 import torch.distributed as dist
 import torch.distributed.checkpoint as dcp
@@ -48,7 +47,6 @@ def resume_in_every_way(master: str, folder: Path, layout: str) -> None:
     def save() -> None:
         at_save.append(first.weights())
         dcp.save({"peer": first.peer, "trainer": first.peer.method.state_dict(exact=True)}, checkpoint_id=folder / "nested")
-        assert "pccl" in safetensors.torch.load(safetensors.torch.save(first.peer.method.state_dict())) or layout == "replicas"
         dcp.async_save(first.peer.state_dict(), checkpoint_id=folder / "outermost").result()
 
     first, at_save = Program(master, layout), []

@@ -15,7 +15,7 @@ import torch
 import torch.distributed.checkpoint as dcp
 from pccl.torch import AutoDiLoCo, Participant
 from pccl.torch._loop._restore import plan_restore
-from pccl.torch._training._record import Position
+from pccl.torch._trainer._record import Position
 from saving import pace
 from torch import nn
 from torch.optim import lr_scheduler

@@ -8,7 +8,8 @@ import pytest
 import torch
 from pccl.torch import AutoDiLoCo, Participant
 from pccl.torch._base._boxes import boxes_of_range
-from pccl.torch._state import _copies, _step_rates
+from pccl.torch._model import _copies
+from pccl.torch._model._schedules import _step_rates
 from world import all_at_once, until
 
 
@@ -70,7 +71,7 @@ def test_frozen_base_has_a_copy_only_while_a_newcomer_fetches(master):
             while not joined or resident[-1]:
                 time.sleep(0.01)
                 peer.step()
-                resident.append(peer._role.model.given[0].is_resident)
+                resident.append(peer._model.given[0].is_resident)
 
     def newcomer():
         until(lambda: len(resident) > 3)

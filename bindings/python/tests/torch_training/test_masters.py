@@ -11,7 +11,7 @@ from training import EXACT, seeded, together  # noqa: E402
 
 import pccl.torch as methods  # noqa: E402
 from pccl import Communicator  # noqa: E402
-from pccl.torch import _masters  # noqa: E402
+from pccl.torch._model import _masters  # noqa: E402
 
 
 def low_precision(i, bias=False):

@@ -10,7 +10,7 @@ import pccl
 import pytest
 import torch
 from pccl.torch import AutoDiLoCo, DiLoCo, Participant, StreamingDiLoCo
-from pccl.torch._training._caution import PLAIN, LossWatch
+from pccl.torch._trainer._caution import PLAIN, LossWatch
 from world import all_at_once
 
 

@@ -258,7 +258,7 @@ def test_own_function_makes_a_trainer_for_a_frozen_model(master):
 
 
 def test_one_trained_step_thaws_a_parameter_of_a_large_model():
-    from pccl.torch._model import Model as Followed
+    from pccl.torch._model._model import Model as Followed
 
     module = torch.nn.Sequential(*[torch.nn.Linear(2, 2) for _ in range(160)])
     module[150].requires_grad_(False)

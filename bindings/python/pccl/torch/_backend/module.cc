@@ -29,7 +29,7 @@ std::int64_t pccl_torch::meet(const Formation &formation, const std::vector<std:
     const auto &[store, rank, size, ranks, timeout, hopeless, master, reconfigures] = formation;
     const py::cpp_function is_hopeless([&formation] { return formation.hopeless && formation.hopeless(); });
     const py::object meeting =
-        py::module_::import("pccl.torch._process_group._meeting").attr("Meeting")(store, rank, size, ranks, timeout, is_hopeless);
+        py::module_::import("pccl.torch._backend._meeting").attr("Meeting")(store, rank, size, ranks, timeout, is_hopeless);
     const py::cpp_function without_gil(join, py::call_guard<py::gil_scoped_release>());
     return meeting.attr("hold")(master, reconfigures, in_use, without_gil).cast<std::int64_t>();
 }
@@ -37,7 +37,7 @@ std::int64_t pccl_torch::meet(const Formation &formation, const std::vector<std:
 namespace {
 
 Quantization quantization_of(const py::object &given) {
-    const auto [type, algorithm, block, scale, least] = py::module_::import("pccl.torch._process_group._quantization")
+    const auto [type, algorithm, block, scale, least] = py::module_::import("pccl.torch._backend._quantization")
                                                             .attr("fields_of")(given)
                                                             .cast<std::tuple<int, int, std::uint32_t, int, std::size_t>>();
     return {{static_cast<pcclDataType_t>(type), static_cast<pcclQuantizationAlgorithm_t>(algorithm)},

@@ -5,8 +5,6 @@ Only the backend of torch.distributed (_backend/) uses others, because it derive
 from __future__ import annotations
 
 import datetime
-import sys
-import traceback
 from collections.abc import Callable
 from typing import Any
 
@@ -165,13 +163,6 @@ def ranks_of_fsdp(model: Any) -> list[int]:
     groups = (group for module in model.modules() if is_fsdp(module) for group in groups_of_fsdp(module))
     # Experts can be sharded over a part of the ranks that read different batches.
     return max((group.mesh_info.mesh.mesh.flatten().tolist() for group in groups), key=len, default=[])
-
-
-def reduced_by_fsdp() -> Any:
-    """Returns the parameters whose gradients FSDP has passed to the running all-reduce hook. FSDP does not tell the hook, so they
-    are read from a local variable in the call stack."""
-    frames = (frame for frame, _ in traceback.walk_stack(sys._getframe(1)))
-    return next((frame.f_locals["fsdp_params"] for frame in frames if "fsdp_params" in frame.f_code.co_varnames), [])
 
 
 def name_in_fsdp(parameter: Any) -> Any:

@@ -12,16 +12,16 @@ from torch.utils.data import IterableDataset
 from ..._arguments import flag
 from .._base import _launcher
 from .._base._termination import shield_forked_workers
+from .._checkpoint._autosaves._autosave_folder import AutosaveFolder
 from .._loop._data_order import length_of
 from .._loop._loop_state import Framework, Loop
 from .._loop._participant import Participant, check_method, loop_of
 from .._loop._parts import Parts
-from .._methods import AutoDiLoCo
-from .._trainer import Trainer, TrainerStatus
-from .._training._role import can_continue, end_if_left
-from ._autosave_folder import AutosaveFolder
-from ._clock_saves import ClockSaves
-from ._saves import Saves
+from .._loop._saves._clock_saves import ClockSaves
+from .._loop._saves._framework_saves import Saves
+from .._trainer._calls import can_continue, end_if_left
+from .._trainer._methods import AutoDiLoCo
+from .._trainer._trainer import Trainer, TrainerStatus
 from ._tally import Tally
 
 
@@ -35,6 +35,7 @@ class Callback:
     _framework = Framework(shares_early_stop=True)
     _HOW_TO_SAVE = "Use those"
     _saves: Saves | None = None
+    _tally: Tally | None = None
     _autosaves = False
     _needs_autosaves = False
     """Whether the program has asked for autosaves, and has not only got them by default."""
@@ -98,9 +99,15 @@ class Callback:
         assert self.participant is not None
         loop, parts = loop_of(self.participant, self._framework)
         self._join_stage = "joining"
-        facts = loop, parts.method._role, Tally(parts) if self._is_launched else None
-        has_own_data = bool(self.settings.get("different_data"))
-        saves = ClockSaves(*facts, self._autosave_folder, write, has_own_data) if self._autosave_folder else Saves(*facts)
+        method = self.participant.method
+        tally = Tally(method._calls, parts.shared, method._readers.place()[0] == 0) if self._is_launched else None
+        self._tally = tally
+        facts = loop, method._calls, self._is_sharded, tally.note_step if tally else lambda: None
+        if folder := self._autosave_folder:
+            has_own_data = bool(self.settings.get("different_data"))
+            saves: Saves = ClockSaves(*facts, method._program, parts.traits.has_common_model, folder, write, has_own_data)
+        else:
+            saves = Saves(*facts)
         loop.use_checkpointer(saves)
         self.participant.join(step, batches_per_step=batches_per_step)
         self._saves = saves
@@ -124,7 +131,7 @@ class Callback:
             return False
         is_short = folder.is_short_of_room
         if is_short and folder.team.rank == 0:
-            trained = self._loop_parts.method._role.model.trained
+            trained = self._trainer_of_method._model.trained
             folder.make_room(path, sum(one.tensor.nbytes for one in trained) if is_model_only else None)
         return is_short
 
@@ -132,14 +139,14 @@ class Callback:
         """Gives `pccl-run --share` a summary of the training, and ends the program if the peer has left the run early.
 
         Call it before the framework's last hooks, which could export the unfinished model."""
-        role = self._loop_parts.method._role
-        if self._saves is not None and self._saves.tally:
-            _launcher.write("summary", self._saves.tally.summary())
+        calls = self._trainer_of_method._calls
+        if self._saves is not None and self._tally:
+            _launcher.write("summary", self._tally.summary())
             # Lightning would report the exit of a child process as an error, so the launcher's wrapper of `fit` ends the parent.
-            if multiprocessing.parent_process() and role.status.left and not role.status.run_finished:
-                _launcher.write("left", json.dumps(can_continue(role)))
+            if multiprocessing.parent_process() and calls.status.left and not calls.status.run_finished:
+                _launcher.write("left", json.dumps(can_continue(calls)))
                 return
-        end_if_left(role)
+        end_if_left(calls)
 
     def _load_state(self, state: dict[str, Any]) -> None:
         """Passes `state` to `Participant.load_state_dict`. The framework must have loaded the model of the same checkpoint."""
@@ -170,8 +177,13 @@ class Callback:
         return loop_of(self.participant, self._framework)[1]
 
     @property
+    def _trainer_of_method(self) -> Trainer:
+        assert self.participant is not None
+        return self.participant.method
+
+    @property
     def _is_sharded(self) -> bool:
-        return (island := self._loop_parts.method._island) is not None and island.parts > 1
+        return (island := self._trainer_of_method._island) is not None and island.parts > 1
 
     @property
     def method(self) -> Trainer | None:

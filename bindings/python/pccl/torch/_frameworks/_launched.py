@@ -13,7 +13,7 @@ from typing import Any
 from ..._serving import _tell
 from .._base import _launcher
 from .._base._unfinished import end_without_export
-from .._methods import AutoDiLoCo
+from .._trainer._methods import AutoDiLoCo
 from ._callback import Callback
 
 _trainings = itertools.count(1)
@@ -71,7 +71,7 @@ def train(original: Callable[..., Any], trainer: Any, /, *arguments: Any, **name
     if _has_own((handler := trainer.callback_handler).callbacks):
         return original(trainer, *arguments, **named)
     with _attached("TransformersCallback", handler, len(handler.callbacks)):
-        from ._transformers_autosave import resume
+        from ._transformers._autosave import resume
 
         return resume(trainer, original, *arguments, **named)
 

@@ -11,7 +11,8 @@ import time
 from typing import NamedTuple
 
 from ..._serving import _tell
-from .._loop._parts import Parts
+from .._loop._shared_epochs import SharedEpochs
+from .._trainer._calls import RunCalls
 
 _SETTLED_STEPS = 3
 """This machine's share of the gradient accumulation is announced once it has been the same for this many steps in a row."""
@@ -48,9 +49,10 @@ class _Mark(NamedTuple):
 class Tally:
     """Counts this machine's steps and samples, to announce changes of the run and to estimate the time that sharing has saved."""
 
-    def __init__(self, parts: Parts) -> None:
-        self._method = parts.method
-        self._shared = parts.shared
+    def __init__(self, calls: RunCalls, shared: SharedEpochs | None, announces: bool) -> None:
+        self._calls = calls
+        self._shared = shared
+        self._announces = announces
         self._steps = 0
         self._machines = 0
         self._most_machines = 1
@@ -62,14 +64,14 @@ class Tally:
         It is None while no announcement of the new share is pending."""
 
     def note_step(self) -> None:
-        status = self._method.status
+        status = self._calls.status
         own, run = (self._shared.places_read, self._shared.position) if self._shared else (0, 0)
         self._last.append(_Mark(time.monotonic() - status.blocked_s, status.blocked_s, own, run))
         self._first = self._first or self._last[-1]
         self._steps += 1
         self._most_machines = max(self._most_machines, status.world_size)
         is_ending = status.left or status.run_finished or (self._shared and run >= self._shared.length)
-        if status.world_size and not is_ending and self._method._role.readers.place()[0] == 0:
+        if status.world_size and not is_ending and self._announces:
             self._announce_machines(status.world_size)
             self._announce_division()
 
@@ -107,7 +109,7 @@ class Tally:
         ]
         run_samples = self._shared.position - first.run_samples if self._shared else 0
         others = run_samples - (last.own_samples - first.own_samples)
-        return others * statistics.median(times_s or [0.0]) - (self._method.status.blocked_s - first.blocked_s)
+        return others * statistics.median(times_s or [0.0]) - (self._calls.status.blocked_s - first.blocked_s)
 
     def summary(self) -> str:
         if not self._steps:

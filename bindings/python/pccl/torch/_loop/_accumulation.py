@@ -16,9 +16,9 @@ import torch
 from ..._pccl import Setup, StepReport, StepTraits
 from ..._serving import _tell
 from .._base._torch_private import is_flat_fsdp
-from .._model import local_part
-from .._state._optimizer_kinds import is_adaptive
-from .._training._role import Role
+from .._model._model import Model, local_part
+from .._model._optimizer_kinds import is_adaptive
+from .._trainer._calls import RunCalls
 from ._clipping import Clipping
 from ._options import MOST_BATCHES, Options
 from ._update_time import UpdateTime
@@ -36,8 +36,9 @@ def obstacle_in(accumulation: Any, model: Any) -> str | None:
 class Accumulation:
     """Counts the batches of each optimizer step. Their number can shrink when the run divides a step among its machines."""
 
-    def __init__(self, role: Role, options: Options) -> None:
-        self._role = role
+    def __init__(self, calls: RunCalls, model: Model, options: Options) -> None:
+        self._calls = calls
+        self._model = model
         self._wants_division = options.divide_accumulation
         self._obstacle = None if options.scales_rate else "scale_lr leaves its optimizer alone"
         """The reason why the run must not divide this program's accumulation, as a text for the log, or None."""
@@ -52,7 +53,7 @@ class Accumulation:
         """How many batches of the current optimizer step the program has received."""
         self.ends_step = True
         """Whether the batch that the program received most recently is the last one of its optimizer step."""
-        modules = role.model.root.modules() if role.model.root is not None else ()
+        modules = model.root.modules() if model.root is not None else ()
         self.whole = WholeStep(any(map(is_flat_fsdp, modules)))
         self.clipping = Clipping(weakref.proxy(self))
         self.timer: UpdateTime | None = None
@@ -79,8 +80,8 @@ class Accumulation:
         self._obstacle = obstacle or self._obstacle or (f"it is above {MOST_BATCHES}" if batches > MOST_BATCHES else None)
         if self._wants_division and not self._obstacle and batches > 1:
             traits = StepTraits(fewest_batches=fewest, is_adaptive=self._is_adaptive)
-            self._role.set_up(Setup(accumulation=batches, step_traits=traits))
-            self.timer = UpdateTime(local_part(self._role.model.trained[0].tensor).device)
+            self._calls.set_up(Setup(accumulation=batches, step_traits=traits))
+            self.timer = UpdateTime(local_part(self._model.trained[0].tensor).device)
 
     def keep(self, reason: str) -> None:
         """Stops the division of this peer's accumulation, and logs `reason`.
@@ -89,7 +90,7 @@ class Accumulation:
         the run's next plan on."""
         if self.timer and not self._obstacle:
             self._obstacle = reason
-            self._role.set_up(Setup(step_traits=StepTraits(fewest_batches=self.stated, is_adaptive=self._is_adaptive)))
+            self._calls.set_up(Setup(step_traits=StepTraits(fewest_batches=self.stated, is_adaptive=self._is_adaptive)))
             _tell(self._keeping_text())
 
     def _keeping_text(self) -> str:
@@ -121,7 +122,7 @@ class Accumulation:
     def _clip_flat_shards(self, parameters: list[torch.Tensor], max_norm: float, norm_type: float) -> Any:
         """Clips the gradient through the FullyShardedDataParallel (FSDP1) wrapper, since only it knows the norm over all
         shards."""
-        model: Any = self._role.model.root
+        model: Any = self._model.root
         if not hasattr(model, "clip_grad_norm_") or set(map(id, parameters)) != set(map(id, model.parameters())):
             raise ValueError(
                 "invalid argument: FullyShardedDataParallel clips only a whole model. Give Participant the wrapped model, and "
@@ -168,7 +169,7 @@ class Accumulation:
         self.ends_step = True
         self.whole.end_step(was_divided=self.divisor > 1)
         if self.timer:
-            self._role.report(StepReport(update_s=self.timer.end()))
+            self._calls.report(StepReport(update_s=self.timer.end()))
         if self._has_unread_size:
             self.keep("it has not read peer.accumulation, by which it must divide each loss")
 

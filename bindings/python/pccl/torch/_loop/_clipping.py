@@ -13,9 +13,9 @@ from typing import Any, Protocol
 
 import torch
 
-from .._state._optimizer_state import parameters_in
-from .._state._schedule import hooked_layer
-from .._state._step_rates import is_captured
+from .._model._optimizer_state import parameters_in
+from .._model._schedules._schedule import hooked_layer
+from .._model._schedules._step_rates import is_captured
 from ._clip_watch import ClipWatch
 from ._whole_step import WholeStep
 

@@ -21,7 +21,7 @@ from typing import Any
 import torch
 from torch.utils.data import ConcatDataset, DataLoader, Dataset, Subset, TensorDataset
 
-from .._directory._tensor_file import checksum
+from .._checkpoint._directory._tensor_file import checksum
 from ._data_order import length_of
 from ._epoch_order import process_seeded
 

@@ -14,8 +14,8 @@ from typing import Any, TypeVar
 import torch
 
 from ..._serving import _tell
-from .._state._program_state import ProgramState, Scope
-from .._training._record import WeightUnit
+from .._model._program_state import ProgramState, Scope
+from .._trainer._record import WeightUnit
 from . import _random
 from ._data_order import DataOrder, batch_samples, is_plain, length_of, restores_place, set_epoch, warn_of_same_data
 

@@ -7,23 +7,24 @@ state has its initial values. If the program has changed them since, a newcomer 
 from __future__ import annotations
 
 import base64
+from collections.abc import Callable
 
 import torch
 
 from .._base._launcher import refusal
-from .._state._encoding import bytes_of
-from .._training._role import Role
+from .._model._encoding import bytes_of
+from .._model._model import Mirror
 
 _MOST_BYTES = 4 << 20
 
 
-def save(role: Role) -> dict[str, str | None]:
+def save(trained: list[Mirror]) -> dict[str, str | None]:
     """Returns the current values of the frozen parameters that still have an outer state, by name, for a newcomer.
 
     An entry is base64 of float32 values, "" if they equal the outer state, or None if they exceed the size limit."""
     saved: dict[str, str | None] = {}
     room = _MOST_BYTES
-    for mirror in (one for one in role.model.trained if one.dormant):
+    for mirror in (one for one in trained if one.dormant):
         if torch.equal(mirror.local.to(mirror.memory), mirror.memory):
             saved[mirror.name] = ""
         else:
@@ -32,18 +33,18 @@ def save(role: Role) -> dict[str, str | None]:
     return saved
 
 
-def load(role: Role, saved: dict[str, str | None]) -> None:
+def load(trained: list[Mirror], relocate: Callable[[Mirror], None], saved: dict[str, str | None]) -> None:
     """Sets the frozen parameters to the values that `save` has returned at a member.
 
     The peer must have received the outer state."""
-    for mirror in role.model.trained:
+    for mirror in trained:
         values = saved.get(mirror.name, "")
         if mirror.dormant and values == "":
             mirror.dormant = False
             mirror.put()
         if mirror.name in saved and not mirror.tensor.requires_grad and not mirror.dormant:
             mirror.lie_dormant()
-            role.relocate(mirror)
+            relocate(mirror)
         if values:
             mirror.local.copy_(
                 torch.frombuffer(bytearray(base64.b64decode(values)), dtype=torch.float32).view(mirror.local.shape)

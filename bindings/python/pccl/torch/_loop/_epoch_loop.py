@@ -13,11 +13,13 @@ import torch
 
 from ..._serving import _tell
 from .._base._launcher import old_run, refusal
-from .._directory._snapshot import set_aside
-from .._model import local_part
-from .._state._program_state import Scope
-from .._trainer import TrainerStatus
-from .._training._record import Phase, Position, StopCause, WeightUnit
+from .._checkpoint._directory._snapshot import set_aside
+from .._model._masters import Masters
+from .._model._model import local_part
+from .._model._program_state import ProgramState, Scope
+from .._trainer._readers import Readers
+from .._trainer._record import Phase, Position, StopCause, WeightUnit
+from .._trainer._trainer import TrainerStatus
 from ._data_check import change_since, describe_data, difference_of_subsets, hash_of
 from ._life import Event, Place
 from ._loop_state import Loop
@@ -33,14 +35,15 @@ class EpochLoop(Loop):
 
     _UNIT = "sample"
 
-    def __init__(self, parts: Parts, total: int | None, owns_island: bool, on_end: Callable[[], None]) -> None:
+    def __init__(self, parts: Parts, *, program: ProgramState, readers: Readers, masters: Masters, **others: Any) -> None:
         assert parts.shared is not None
         self._shared = parts.shared
+        self._readers = readers
+        self._masters = masters
         me = weakref.proxy(self)
-        program = parts.method._role.program
         program.add("run's epochs", Scope.RUN, lambda: me._describe_for_newcomer())
         program.add("epochs", Scope.PEER, lambda: json.dumps(me._describe_own()))
-        super().__init__(parts, total, owns_island, on_end)
+        super().__init__(parts, program=program, **others)
         self._pacer.remember()
         self._saved: dict[str, Any] = {}
         """The progress through the epochs and the schedulers' state from a loaded checkpoint. It is empty without a
@@ -87,7 +90,7 @@ class EpochLoop(Loop):
                     f"{field} has other values at the same indices. Copy the same data to each machine, sort lists of files and "
                     "labels, and seed splits"
                 )
-        if cause := self._role.readers.gather(cause)[0]:
+        if cause := self._readers.gather(cause)[0]:
             raise refusal(
                 ValueError(
                     f"this machine cannot share the run's epochs, because its data differ from a member's: {cause}. Machines "
@@ -127,7 +130,7 @@ class EpochLoop(Loop):
         if self._shared.accumulation.timer:
             self._shared.accumulation.clipping.watch(self._optimizers, stepping.clipping_remedy)
         self._shared.is_length_estimated = stepping.estimates_length
-        self._role.program.add("validation interval", Scope.RUN, lambda: stepping.validation_interval)
+        self._program.add("validation interval", Scope.RUN, lambda: stepping.validation_interval)
         self._shared.stops = list(stepping.stops)
 
     def _load(self, parts: dict[str, Any]) -> None:
@@ -155,7 +158,7 @@ class EpochLoop(Loop):
         if not self._data_seen:
             loader = getattr(self._shared.loader, "base_dataloader", self._shared.loader)
             self._data_seen = describe_data(loader)
-            if self._data.varies and self._role.readers.place()[0] == 0:
+            if self._data.varies and self._readers.place()[0] == 0:
                 self._samples = read_samples(loader)
             self._shared.compare_processes(self._data_seen)
         return hash_of(self._data_seen)
@@ -274,7 +277,7 @@ class EpochLoop(Loop):
         shared = self._shared
         own = self._describe(self._scheduled_at)
         # A peer that is alone receives nothing. It keeps the state that it has loaded from its checkpoint.
-        if "run's epochs" in (record := self._role.introduction()[0]).parts:
+        if "run's epochs" in (record := self._calls.introduction()[0]).parts:
             self._received = record
         sent = self._received.parts.get("run's epochs")
         is_present = bool(sent and (shared.has_gone_back or sent["epoch"] > shared.epoch))
@@ -341,8 +344,8 @@ class EpochLoop(Loop):
 
     def _weigh_step(self) -> tuple[float, WeightUnit]:
         self._shared.note_rates(self._pacer.groups(), self._steps)
-        self._role.caution.has_rate_jumped = self._rates.has_jumped
-        self._role.caution.for_sgd = self._rates.for_sgd
+        self._caution.has_rate_jumped = self._rates.has_jumped
+        self._caution.for_sgd = self._rates.for_sgd
         return self._shared.note_step(), WeightUnit.SAMPLES
 
     def _after_step(self, status: TrainerStatus) -> tuple[TrainerStatus, int]:
@@ -384,8 +387,8 @@ class EpochLoop(Loop):
         return bool(self._life.in_run and shared.take())
 
     def _parameters(self) -> list[torch.Tensor]:
-        self._role.model.reshard()
-        return [local_part(one.tensor).detach() for one in self._role.model.trained] + self._role.model.persistent_buffers()
+        self._model.reshard()
+        return [local_part(one.tensor).detach() for one in self._model.trained] + self._model.persistent_buffers()
 
     def _swap_parameters(self) -> None:
         for own, other in zip(self._parameters(), self._other_parameters, strict=False):
@@ -413,7 +416,7 @@ class EpochLoop(Loop):
     # ---- The program's loops
 
     def _check_joined(self) -> None:
-        if self._role.phase is Phase.MADE:
+        if self._calls.phase is Phase.MADE:
             raise RuntimeError("this participant has no batches yet: it has not joined. Use it in a `with` block")
 
     def batches(self, is_done: Callable[[], bool]) -> Iterator[Any]:
@@ -468,7 +471,9 @@ class EpochLoop(Loop):
                 is_owed = self._life.owes_epoch
                 self.report(Event.BODY)
                 if is_owed:
-                    self._repetition = Repetition(self._role, self._registered, self._frozen.names())
+                    self._repetition = Repetition(
+                        self._model, self._iterates, self._masters, self._registered, self._frozen.names()
+                    )
                     self._checkpointer.before_repetition()
                 self._shared.named_epoch = self._shared.epoch
                 yield self._shared.epoch

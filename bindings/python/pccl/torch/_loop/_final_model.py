@@ -13,16 +13,17 @@ import ctypes
 import json
 import operator
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import torch
 
-from .._island import Island
-from .._model import Mirror, Model, local_part
-from .._state import _state_bytes
-from .._state._encoding import _type_of, bytes_of
-from .._training._role import Role
+from .._model import _state_bytes
+from .._model._encoding import _type_of, bytes_of
+from .._model._layouts._island import Island
+from .._model._masters import Masters
+from .._model._model import Mirror, Model, local_part
+from .._model._trained import Iterates
 
 
 def _memory(data: torch.Tensor) -> Any:
@@ -41,8 +42,11 @@ def _checksums(mirror: Mirror) -> Iterator[int]:
 class FinalModel:
     """Holds the final parameter values of a finished run, and writes them back into the model after a restarted peer's end."""
 
-    def __init__(self, role: Role) -> None:
-        self._role = role
+    def __init__(self, model: Model, iterates: Iterates, masters: Masters, fetch: Callable[[], None]) -> None:
+        self._model = model
+        self._copies = iterates.copies
+        self._masters = masters
+        self._fetch = fetch
         self._final: dict[str, list[int]] = {}
         """The checksums of the final values by tensor name. Only a state from a release before 2.4.0 has them."""
         self._kept: dict[str, torch.Tensor] = {}
@@ -62,16 +66,16 @@ class FinalModel:
 
         One matching tensor proves nothing, because it may never have changed. Parameters outside the module are not required,
         because a model file need not have them."""
-        return bool(self) and self._final.keys() <= self._kept.keys() | {one.name for one in self._role.model.outside}
+        return bool(self) and self._final.keys() <= self._kept.keys() | {one.name for one in self._model.outside}
 
     def _tensors(self) -> list[tuple[str | None, torch.Tensor]]:
         """Returns the tensors of the final model with their names.
 
         The parameter copies of a schedule-free optimizer have None."""
-        model = self._role.model
+        model = self._model
         names = {one.name for one in model.trained} | model.thawing.keys() | model.restored
         named = [(one.name, local_part(one.tensor)) for one in model.catalogue if one.name in names]
-        return [*named, *((None, one) for one in self._role.context.iterates.copies())]
+        return [*named, *((None, one) for one in self._copies())]
 
     def describe(self) -> str:
         return json.dumps([(name, str(one.dtype), one.shape) for name, one in self._tensors()])
@@ -106,14 +110,14 @@ class FinalModel:
         self._kept, self._iterates = island.share_object((self._kept, self._iterates))
 
     def restore(self) -> None:
-        for mirror in self._role.model.catalogue:
+        for mirror in self._model.catalogue:
             if mirror.name in self._kept:
                 local_part(mirror.tensor).copy_(self._kept[mirror.name])
         if self._kept:
-            for tensor, values in zip(self._role.context.iterates.copies(), self._iterates, strict=False):
+            for tensor, values in zip(self._copies(), self._iterates, strict=False):
                 tensor.copy_(values)
-            self._role.model.restored = frozenset(self._kept)
-            self._role.context.masters.tell()
+            self._model.restored = frozenset(self._kept)
+            self._masters.tell()
         self.forget()
 
     def forget(self) -> None:
@@ -157,12 +161,12 @@ class FinalModel:
         return [one for one in self._fetched().catalogue if one.name in names] if names else []
 
     def _fetched(self) -> Model:
-        self._role.model.reshard()
-        self._role.fetch()
-        return self._role.model
+        self._model.reshard()
+        self._fetch()
+        return self._model
 
     def _add(self, mirrors: list[Mirror]) -> None:
         self._kept |= {mirror.name: mirror.local.to("cpu", copy=True) for mirror in mirrors}
         # Each call tries this again, because a schedule-free optimizer has no copies until it is loaded, which can happen last.
         if self._kept and not self._iterates:
-            self._iterates = [one.to("cpu", copy=True) for one in self._role.context.iterates.copies()]
+            self._iterates = [one.to("cpu", copy=True) for one in self._copies()]

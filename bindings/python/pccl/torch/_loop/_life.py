@@ -9,7 +9,7 @@ import enum
 from collections.abc import Container, Mapping
 from typing import Any, NamedTuple
 
-from .._training._record import StopCause
+from .._trainer._record import StopCause
 
 
 class Phase(enum.Enum):

@@ -18,22 +18,26 @@ from ..._errors import PCCLError
 from ..._pccl import Setup, StepReport
 from ..._serving import _tell
 from .._base._unfinished import end_without_export
-from .._island import Island
-from .._state._changed_frozen import ChangedFrozen
-from .._state._program_state import Record, Scope
-from .._state._schedule import advance
-from .._state._schedule_pace import Pacer
-from .._state._schedule_part import Schedules
-from .._state._step_rates import StepRates
-from .._state._trained import has_own_outside, reset_poisoned_moments
-from .._trainer import TrainerStatus
-from .._training._record import Phase, Position, StopCause, WeightUnit
-from .._training._role import can_read_directory
+from .._model._changed_frozen import ChangedFrozen
+from .._model._layouts._island import Island
+from .._model._model import Mirror, Model
+from .._model._program_state import ProgramState, Record, Scope
+from .._model._schedules._schedule import advance
+from .._model._schedules._schedule_pace import Pacer
+from .._model._schedules._schedule_part import Schedules
+from .._model._schedules._step_rates import StepRates
+from .._model._trained import Iterates, has_own_outside, reset_poisoned_moments
+from .._trainer._calls import LoopCalls
+from .._trainer._caution import Caution
+from .._trainer._record import Phase, Position, StopCause, WeightUnit
+from .._trainer._trainer import Trainer, TrainerStatus
 from . import _dormant
-from ._checkpointer import Checkpointer, Ending
+from ._final_model import FinalModel
 from ._life import Event, Life
 from ._parts import Joined, Parts, Stepping
+from ._registered import Registered
 from ._restore import Plan, count_of, plan_restore
+from ._saves._checkpointer import Checkpointer, Ending
 from ._unfrozen import Unfrozen
 
 _WAIT_AT_END_S = 60.0
@@ -59,20 +63,49 @@ class Loop:
 
     _UNIT = "step"
 
-    def __init__(self, parts: Parts, total: int | None, owns_island: bool, on_end: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        parts: Parts,
+        *,
+        method: Trainer,
+        calls: LoopCalls,
+        relocate: Callable[[Mirror], None],
+        island: Island | None,
+        model: Model,
+        program: ProgramState,
+        caution: Caution,
+        iterates: Iterates,
+        registered: Registered,
+        final_model: FinalModel,
+        total: int | None,
+        owns_island: bool,
+        on_end: Callable[[], None],
+    ) -> None:
         """Creates a loop that has not joined yet.
 
         `total` is its number of steps, or None if it has no end. `on_end` is called if the run turns out to have ended between
         two steps."""
-        self._method, self._optimizers, self._schedulers, self._data, _, self._registered, self._final_model = parts
-        self._role = parts.method._role
+        self._traits = parts.traits
+        self._optimizers = parts.optimizers
+        self._schedulers = parts.schedulers
+        self._data = parts.data
+        self._method = method
+        self._calls = calls
+        self._relocate = relocate
+        self._island = island
+        self._model = model
+        self._program = program
+        self._caution = caution
+        self._iterates = iterates
+        self._registered = registered
+        self._final_model = final_model
         self._total_steps = total
         self._owns_island = owns_island
         self._on_end = on_end
         self._schedules = Schedules(self._optimizers, self._schedulers.copy, total)
         self._pacer = Pacer(self._optimizers, self._schedulers)
         self._rates = StepRates([], 0)
-        self._frozen = ChangedFrozen(self._role.model)
+        self._frozen = ChangedFrozen(self._model)
         self._checkpointer = Checkpointer()
         self._life = Life()
         self._stepping: Stepping | None = None
@@ -97,13 +130,13 @@ class Loop:
         """Registers the named pieces of the loop's state that checkpoints store and that newcomers receive.
 
         The names with `Scope.PEER` are keys of checkpoint format 1."""
-        program = self._role.program
-        model = self._role.model
+        program = self._program
+        model = self._model
         program.add("step", Scope.RUN, lambda: me._scheduled_at)
         program.add("length", Scope.RUN, lambda: me.length, lambda total: me._compare_length(total))
         program.add("schedule", Scope.RUN, lambda: me._schedules.save())
         program.add("finished", Scope.RUN, lambda: bool(me._final_model), lambda finished: me._compare_end(finished))
-        program.add("dormant values", Scope.RUN, lambda: _dormant.save(me._role))
+        program.add("dormant values", Scope.RUN, lambda: _dormant.save(model.trained))
         unfrozen = Unfrozen(model.root)
         program.add("unfrozen", Scope.RUN, unfrozen.names, unfrozen.unfreeze)
         program.add("buffers", Scope.END, model.persistent_buffers)
@@ -114,7 +147,7 @@ class Loop:
         program.add("stream", Scope.PEER, lambda: me._data.stream)
         program.add("warm_up", Scope.PEER, lambda: (me._rates.steps, me._rates.done))
         program.add("first_schedule", Scope.PEER, lambda: json.dumps(me._schedules.first))
-        loss_watch = self._role.caution.loss_watch
+        loss_watch = self._caution.loss_watch
         program.add("loss_watch", Scope.PEER, loss_watch.save, loss_watch.load)
         program.add("covers_optimizers", Scope.PEER, lambda: not has_own_outside(model))
         program.add("dormant", Scope.PEER, lambda: [mirror.name for mirror in model.trained if mirror.dormant])
@@ -133,7 +166,7 @@ class Loop:
     def _compare_end(self, is_finished: bool) -> None:
         has_no_steps = self.length is not None and self.length <= self._method.status.inner_steps
         # A replica other than the first continues, because it gets the final model from the first one at the end.
-        is_follower = isinstance(island := self._method._island, Island) and island.replica > 0
+        is_follower = self._island is not None and self._island.replica > 0
         if is_finished and has_no_steps and not is_follower and not self._final_model.is_whole:
             _tell(
                 "this peer lacks the final model: the run has finished already, and this peer has not loaded its last checkpoint"
@@ -221,10 +254,10 @@ class Loop:
             self._schedules = self._schedules.with_schedulers(stepping.schedulers)
         if counters := stepping.counters:
             me = weakref.proxy(self)
-            self._role.program.add("counters", Scope.RUN, lambda: counters(me._scheduled_at))
+            self._program.add("counters", Scope.RUN, lambda: counters(me._scheduled_at))
         if best := stepping.best:
-            self._role.program.add("best", Scope.RUN, best.offer)
-            self._role.program.add("lacking_best", Scope.PEER, lambda: tuple(best.lacking.items()), best.lacking.update)
+            self._program.add("best", Scope.RUN, best.offer)
+            self._program.add("lacking_best", Scope.PEER, lambda: tuple(best.lacking.items()), best.lacking.update)
 
     def load(self, parts: dict[str, Any]) -> None:
         """Loads the loop's state from `parts`, the entries of a checkpoint. If they lack "schedule", the program loads its
@@ -235,7 +268,7 @@ class Loop:
         count_of(parts, self._UNIT == "sample")
         if not self._life.in_run:
             return self._load(parts)
-        self._role.program.stream = self._data.stream
+        self._program.stream = self._data.stream
         self._received.parts |= {"objects": self._registered.offer(), "run's epochs": json.loads(parts.get("epochs", "{}"))}
         self._received.parts["schedule"] = json.loads(parts["schedule"])
         self._take_objects()
@@ -244,7 +277,7 @@ class Loop:
         self._loaded = parts
         self._was_finished_by_order = parts.get("was_finished_by_order", self._was_finished_by_order)
         self._data.load(parts)
-        self._role.program.load(Scope.PEER, parts)
+        self._program.load(Scope.PEER, parts)
         if "schedule" in parts:
             self._resume_schedule(parts)
 
@@ -260,13 +293,13 @@ class Loop:
 
         If it raises, the caller must call `leave`."""
         self._accumulate(batches_per_step)
-        if self._role.phase is Phase.MADE:
+        if self._calls.phase is Phase.MADE:
             self._checkpointer.resume(self._hash_data())
         while not self._try_to_enter(step):
             self._checkpointer.resume(self._hash_data(), again=True)
         self._checkpointer.look_for_end()
         # If the run has ended already, this peer only takes over its final position and disconnects.
-        if self._role.phase is not Phase.TRAINING or self._method.status.run_finished:
+        if self._calls.phase is not Phase.TRAINING or self._method.status.run_finished:
             self._show(self._method.status.inner_steps)
             return self._close()
         self.report(Event.JOIN)
@@ -294,7 +327,7 @@ class Loop:
         try:
             self._method.__enter__()
         except PCCLError as error:
-            if not can_read_directory(error, self._role.model, self._role.context):
+            if not self._calls.can_return_from(error):
                 raise
             return False
         return True
@@ -302,10 +335,9 @@ class Loop:
     def _offer(self, step: int) -> None:
         """Gives the trainer this peer's starting step and run length, which it presents to the run at the join."""
         loaded = self._loaded
-        role = self._role
         self._steps = loaded.get("steps", step)
         self._scheduled_at = self._steps
-        role.set_up(Setup(driver=self._checkpointer.driver))
+        self._calls.set_up(Setup(driver=self._checkpointer.driver))
         if self._steps and not loaded:
             self._start_at(self._steps)
         if "first_schedule" in loaded:
@@ -316,10 +348,10 @@ class Loop:
         if self._was_finished_by_order:
             self._end_here()
         self._final_model.recognize()
-        for copy, kept in zip(role.context.iterates.copies(), loaded.get("iterates", []), strict=False):
+        for copy, kept in zip(self._iterates.copies(), loaded.get("iterates", []), strict=False):
             copy.copy_(kept)
-        role.program.stream = loaded.get("stream")
-        role.set_up(Setup(run_steps=self.length or 0))
+        self._program.stream = loaded.get("stream")
+        self._calls.set_up(Setup(run_steps=self.length or 0))
 
     def _start_at(self, step: int) -> None:
         self._method.start_at(step)
@@ -335,13 +367,13 @@ class Loop:
         """Tells the user whether the optimizer's parameters outside the module are averaged.
 
         A run that has begun without those parameters never averages them."""
-        is_own = has_own_outside(model := self._role.model)
+        is_own = has_own_outside(model := self._model)
         if is_own and not self._loaded:
             warnings.warn(
                 "the run does not average the optimizer's parameters outside the module, so they stay this peer's own",
                 stacklevel=4,
             )
-        elif model.outside and not is_own and not self._role.context.is_local:
+        elif model.outside and not is_own and not self._traits.is_local:
             _tell(
                 f"the optimizer has {len(model.outside)} parameters outside the module, which are averaged too. "
                 "average_outside=False keeps them this peer's own"
@@ -356,13 +388,13 @@ class Loop:
         """Brings the schedulers, the data and the shared objects to the run's position after the join, as `plan_restore`
         decides."""
         count = self._method.status.inner_steps
-        self._received, stream = self._role.introduction()
+        self._received, stream = self._calls.introduction()
         plan = plan_restore(self.position, self._loaded, *self._positions_in_run(count), stream)
         if plan.source == "member":
             self._final_model.forget()
-            _dormant.load(self._role, self._received.parts.get("dormant values", {}))
+            _dormant.load(self._model.trained, self._relocate, self._received.parts.get("dormant values", {}))
         self._data.begin(stream, self._total_steps, resumes=plan.draws == "continue")
-        self._role.program.adopt(self._received)
+        self._program.adopt(self._received)
         if plan.objects == "member":
             self._registered.take(self._received.parts.get("objects", {}), count > 0 and self._method.status.world_size > 1)
             self._take_best()
@@ -371,9 +403,9 @@ class Loop:
         self._refuse_missing()
         # If the run is younger than the warm-up, a newcomer skips a part of its warm-up. The members' first updates are as large
         # as those of a fresh optimizer, and would be treated as outliers beside smaller ones.
-        young = max(0, warmup_steps - self._steps) if self._role.context.traits.applies_on_arrival else 0
+        young = max(0, warmup_steps - self._steps) if self._traits.applies_on_arrival else 0
         self._rates = StepRates(self._optimizers, *self._loaded.get("warm_up", (warmup_steps * plan.warms_up, young)))
-        self._rates.follow(self._role.caution.lr_factor, self._role.caution.momentum_exponent)
+        self._rates.follow(self._caution.lr_factor, self._caution.momentum_exponent)
 
     def _seek(self, count: int, plan: Plan) -> None:
         if plan.source == "member":
@@ -382,7 +414,7 @@ class Loop:
                 self._steps = run["step"]
                 self._scheduled_at = self._steps
         self._pacer.jump(self._steps, self._last_scheduled(count))
-        self._pacer.begin(self._total_steps if self._role.context.traits.skips_in_epochs else None)
+        self._pacer.begin(self._total_steps if self._traits.skips_in_epochs else None)
         self._steps = count
 
     def _await_work(self) -> None:
@@ -398,7 +430,7 @@ class Loop:
     def _take_introduction(self) -> None:
         """Loads the shared objects and the best model that a member has sent, after this peer has rejoined the run."""
         before = self._received
-        self._received, _ = self._role.introduction()
+        self._received, _ = self._calls.introduction()
         if self._received.parts != before.parts:
             self._take_objects()
             self._take_best()
@@ -413,7 +445,7 @@ class Loop:
         self.report(Event.UPDATE)
         self._scheduled_at = scheduled_at
         yield
-        self._rates.follow(self._role.caution.lr_factor, self._role.caution.momentum_exponent)
+        self._rates.follow(self._caution.lr_factor, self._caution.momentum_exponent)
         self._repair_optimizers(status := self._method.status)
         if status.rejoined and (self._registered.shared or (self._stepping and self._stepping.best)):
             self._take_introduction()
@@ -443,8 +475,8 @@ class Loop:
         self._final_model.forget()
         self._pacer.note_step(self._span, self._due)
         self._refuse_missing()
-        if self._role.context.traits.counts_samples and ((weight := self._weigh_step())[0] or samples):
-            self._role.program.step_weight = (float(samples), WeightUnit.SAMPLES) if samples else weight
+        if self._traits.counts_samples and ((weight := self._weigh_step())[0] or samples):
+            self._program.step_weight = (float(samples), WeightUnit.SAMPLES) if samples else weight
         status, step = self._after_step(self._method.step())
         self._steps += 1
         self._rates.count_step()
@@ -480,8 +512,8 @@ class Loop:
             self._on_end()
 
     def synchronize(self) -> None:
-        if self._life.in_run and self._role.context.traits.has_full_sync:
-            self._between_steps(lambda: self._role.synchronize(None))
+        if self._life.in_run and self._traits.has_full_sync:
+            self._between_steps(lambda: self._calls.synchronize(None))
             if self._life.in_run:
                 self._checkpointer.before_validation()
 
@@ -493,16 +525,15 @@ class Loop:
         If it raises, the caller must call `leave`."""
         self._rates.restore()
         self.report(Event.UPDATE)
-        role = self._role
         status = self._method.status
-        if not status.left and not (role.phase is Phase.FINISHED and status.run_finished):
+        if not status.left and not (self._calls.phase is Phase.FINISHED and status.run_finished):
             before_average()
             length = max(self.length or 0, self._received.parts.get("length") or 0)
             if status.run_finished or (self.length is not None and self.position.count >= length):
                 self._data.report_unread()
-                role.program.patience_s = _WAIT_AT_END_S
+                self._program.patience_s = _WAIT_AT_END_S
             if (cause := StopCause.EARLY_STOP if is_early_stop else self._life.stop_cause) is not None and not self.done:
-                role.report(StepReport(stop_cause=cause))
+                self._calls.report(StepReport(stop_cause=cause))
             self._scheduled_at = self._steps
             with self._method._staying():
                 self._method.finish()
@@ -516,7 +547,7 @@ class Loop:
 
     def _end(self, is_orderly: bool) -> None:
         close = functools.partial(self._close, is_orderly)
-        longest = max(self._role.run.record.length, self._received.parts.get("length") or 0) if is_orderly else 0
+        longest = max(self._calls.run.record.length, self._received.parts.get("length") or 0) if is_orderly else 0
         self._checkpointer.end(Ending(is_orderly, 0 < (self.length or 0) < longest, close))
 
     def _close(self, is_orderly: bool = True) -> None:
@@ -525,5 +556,5 @@ class Loop:
         try:
             self._method._end_block(None if is_orderly else RuntimeError)
         finally:
-            if (island := self._method._island) and (self._owns_island or self._method._has_left):
+            if (island := self._island) and (self._owns_island or self._method._has_left):
                 island.close()

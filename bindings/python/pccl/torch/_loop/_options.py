@@ -8,7 +8,7 @@ from typing import Any
 
 from ..._arguments import flag, integer, optional_path, shown
 from .._base._launcher import of_sharing
-from .._state._step_rates import can_scale
+from .._model._schedules._step_rates import can_scale
 
 MOST_BATCHES = 65535
 """The largest number of accumulated batches per step that a run can divide among its machines."""

@@ -24,18 +24,20 @@ from ..._pccl import Setup
 from ..._serving import _tell
 from .._base import _launcher
 from .._base._termination import ignoring_dead_workers, shield_forked_workers, shield_process
-from .._directory._budget import Budget, growth_of
-from .._island import Island
-from .._methods import AutoDiLoCo, DiLoCo, Local
-from .._model import Additions, ModelParts, local_part, reshard
-from .._state import _trained
-from .._state._outer_device import outer_state_device
-from .._trainer import Trainer, TrainerStatus, call_with_additions
-from .._training import _entry
-from .._training._record import StopCause
-from .._training._role import end_if_left
+from .._checkpoint._budget import Budget, growth_of
+from .._checkpoint._directory._objects import Objects
+from .._checkpoint._directory._outer import OuterPart
+from .._checkpoint._directory._saver import SaveOptions, Saver
+from .._model import _trained
+from .._model._layouts._island import Island
+from .._model._model import Additions, ModelParts, local_part, reshard
+from .._model._outer_device import outer_state_device
+from .._trainer import _entry
+from .._trainer._calls import LoopCalls, end_if_left
+from .._trainer._methods import AutoDiLoCo, DiLoCo, Local
+from .._trainer._record import StopCause
+from .._trainer._trainer import Trainer, TrainerStatus, call_with_additions
 from ._accumulation import Accumulation, obstacle_in
-from ._autosave import Autosave
 from ._average_watch import AverageWatch
 from ._data_order import length_of
 from ._data_place import DataPlace
@@ -49,6 +51,7 @@ from ._options import Options
 from ._parts import Parts
 from ._peer_state import PeerState
 from ._registered import Registered
+from ._saves._directory_saves import Autosave
 from ._shared_epochs import SharedEpochs
 
 _Result = TypeVar("_Result")
@@ -227,16 +230,18 @@ class Participant:
         self.method._masters.optimizers += self._loop_options.optimizers
         if self._entry is not None:
             shield_process()
-        self._role = self.method._role
-        self._role.model.completes_checkpoints = True
+        self._calls: LoopCalls = self.method._calls
+        self._model = self.method._model
+        self._traits = self.method._TRAITS
+        self._model.completes_checkpoints = True
         if self._loop_options.different_data:
             self._count_by_data(self._loop_options.loaders)
         self._published_at = -_PUBLISH_EVERY_S
         self._mean_loss = MeanLoss()
         self._device_losses = DeviceLosses()
-        self._division = Accumulation(self._role, self._loop_options)
+        self._division = Accumulation(self._calls, self._model, self._loop_options)
         self._average_watch = AverageWatch({}, [])
-        self._owes_advice = self._role.readers.place()[0] == 0
+        self._owes_advice = self.method._readers.place()[0] == 0
         """Whether this process has yet to log the hints for a run of several members. Only a machine's first process logs
         them."""
         self._begin_loop(data, None if epochs is None else self._share(model), owns_island=self._entry is not island)
@@ -251,39 +256,93 @@ class Participant:
 
     def _begin_loop(self, data: DataPlace, shared: SharedEpochs | None, owns_island: bool) -> None:
         options = self._loop_options
-        registered = Registered(self._role)
-        parts = Parts(self.method, options.optimizers, options.schedulers, data, shared, registered, FinalModel(self._role))
-        self._loop_parts: Parts = parts
+        method = self.method
+        iterates = method._context.iterates
         me = weakref.proxy(self)
-        total_steps = shared.total_steps if shared else options.total_steps
-        self._loop: Loop = (EpochLoop if shared else Loop)(parts, total_steps, owns_island, lambda: me._finish())
-        self._state = PeerState(self._loop, parts)
+        self._registered = Registered(method._calls, self._model, method._program)
+        final_model = FinalModel(self._model, iterates, method._masters, method._calls.fetch)
+        self._loop_parts: Parts = Parts(self._traits, options.optimizers, options.schedulers, data, shared)
+        make_loop = functools.partial(EpochLoop, readers=method._readers, masters=method._masters) if shared else Loop
+        self._loop: Loop = make_loop(
+            self._loop_parts,
+            method=method,
+            calls=self._calls,
+            relocate=method._calls.relocate,
+            island=method._island,
+            model=self._model,
+            program=method._program,
+            caution=method._caution,
+            iterates=iterates,
+            registered=self._registered,
+            final_model=final_model,
+            total=shared.total_steps if shared else options.total_steps,
+            owns_island=owns_island,
+            on_end=lambda: me._finish(),
+        )
+        self._state = PeerState(
+            self._loop,
+            method,
+            self._calls,
+            method._island,
+            self._model,
+            method._program,
+            iterates,
+            final_model,
+            self._registered,
+            shares_epochs=shared is not None,
+        )
         self._stops_with_others = self._framework.shares_early_stop and not isinstance(self._entry, Island)
         self._loop.report(StopCause.HALT if self._stops_with_others else None)
-        saves = options.checkpoint_dir is not None
-        self._loop_autosave = Autosave(self._loop, parts, self._entry, options, self._budget) if saves else None
-        if self._loop_autosave:
+        self._loop_autosave: Autosave | None = None
+        if options.checkpoint_dir is not None:
+            saver = self._open_directory(options.checkpoint_dir)
+            self._loop_autosave = Autosave(
+                self._loop, saver, method._calls, self._model, method._program, data, options, self._traits.is_local
+            )
             self._loop.use_checkpointer(self._loop_autosave)
 
+    def _open_directory(self, url: str) -> Saver:
+        if (module := self._model.root) is None:
+            raise TypeError("invalid argument: checkpoint_dir needs the names of a module. Pass the module, not its tensors")
+        method = self.method
+        program = method._program
+        options = self._loop_options
+        settings = method._context.settings
+        me = weakref.proxy(self)
+        return Saver(
+            url,
+            entry=self._entry,
+            objects=Objects(module, options.optimizers, options.schedulers, program),
+            outer=OuterPart(method._calls, self._model, self._traits),
+            masters=method._masters,
+            calls=self._calls,
+            traits=self._traits,
+            options=SaveOptions(settings.get("name") or "", options.export_each_save, settings.get("max_gb_per_hour") or 0),
+            before_writes=method._context.before_writes,
+            loop=lambda: me._loop_autosave.loop_state(),
+            loss=lambda: program.loss,
+            budget=self._budget,
+        )
+
     def _count_by_data(self, loaders: list[Any]) -> None:
-        if not self._role.context.traits.counts_samples:
+        if not self._traits.counts_samples:
             raise ValueError(f"invalid argument: {type(self.method).__name__} has no different_data. Use AutoDiLoCo")
         sizes = [length_of(getattr(loader, "dataset", loader)) or 0 for loader in loaders]
         # The unit becomes a part of the model's definition, so that the run refuses a peer that weights its data in another unit.
         unit = "with a data set of known size" if all(sizes) and sizes else "without a data set of known size"
-        self._role.model.options = [f"options: different_data=True, {unit}"]
-        self._role.set_up(Setup(definition=self._role.model.definition(), data_weight=sum(sizes) if all(sizes) and sizes else 1))
+        self._model.options = [f"options: different_data=True, {unit}"]
+        self._calls.set_up(Setup(definition=self._model.definition(), data_weight=sum(sizes) if all(sizes) and sizes else 1))
 
     def _share(self, model: torch.nn.Module) -> SharedEpochs:
-        if not self._role.context.traits.counts_samples:
+        if not self._traits.counts_samples:
             raise ValueError(
                 f"invalid argument: {type(self.method).__name__} cannot share epochs. Use AutoDiLoCo, which also trains alone, "
                 "or give the run a number of steps (total_steps, max_steps)"
             )
         options = self._loop_options
-        shared = SharedEpochs(self._role, options, self._division)
+        shared = SharedEpochs(self._calls, self.method._readers, options, self._division)
         if options.scales_rate:
-            self._role.set_up(Setup(scales_rate=True))
+            self._calls.set_up(Setup(scales_rate=True))
         if options.stated_batches:
             shared.state_accumulation(options.stated_batches, options.schedulers)
             self._division.state(options.stated_batches, obstacle_in(options.accumulation, model))
@@ -295,14 +354,14 @@ class Participant:
 
         Call it before `join`. Each object is a dictionary, or has `state_dict` and `load_state_dict`."""
         for name, thing in objects.items():
-            self._loop_parts.registered.add(name, thing, is_shared=False)
+            self._registered.add(name, thing, is_shared=False)
 
     def share(self, **objects: Any) -> None:
         """Adds objects that belong to the whole run, such as `ema=ema, best={"loss": math.inf}`.
 
         Checkpoints store them as with `register`, and a newcomer also receives their state from a member."""
         for name, thing in objects.items():
-            self._loop_parts.registered.add(name, thing, is_shared=True)
+            self._registered.add(name, thing, is_shared=True)
 
     @property
     def save_failure(self) -> str | None:
@@ -334,9 +393,9 @@ class Participant:
 
     def _advise(self) -> None:
         """Logs hints about settings that matter only with several members. It is called once, when the run first has several."""
-        registered = self._loop_parts.registered
+        registered = self._registered
         registered.warn_of_unshared()
-        self._average_watch = AverageWatch(registered.tensors(), [local_part(one.tensor) for one in self._role.model.trained])
+        self._average_watch = AverageWatch(registered.tensors(), [local_part(one.tensor) for one in self._model.trained])
         if (shared := self._loop_parts.shared) and (advice := self._division.advice(shared.per_step)):
             _tell(advice)
 
@@ -358,7 +417,7 @@ class Participant:
             raise RuntimeError("this participant cannot step: it is not in a run. Call join first, or make a new participant")
 
         def watch(status: TrainerStatus) -> None:
-            if self._role.context.traits.applies_on_arrival:
+            if self._traits.applies_on_arrival:
                 losses[:] = self._device_losses.exchange(loss, status.outer_step)
             for one in losses:
                 self._watch(None if callable(one) else one, status)
@@ -371,8 +430,8 @@ class Participant:
             self._owes_advice = False
             self._advise()
         self._average_watch.after_step(self.steps - before, self.total_steps or 0)
-        ends_round = status.outer_step and not self._role.context.traits.applies_on_arrival
-        is_stopped = self._stops_with_others and status.outer_step and self._role.run.is_stopped
+        ends_round = status.outer_step and not self._traits.applies_on_arrival
+        is_stopped = self._stops_with_others and status.outer_step and self._calls.run.is_stopped
         if status.left or status.run_finished:
             self._finish()
         elif is_stopped:
@@ -404,11 +463,11 @@ class Participant:
         return replace(status, stopped_by_peer=is_early)
 
     def _watch(self, loss: Any, status: TrainerStatus) -> None:
-        context = self._role.context
+        context = self.method._context
         is_common = status.world_size > 1 and context.traits.has_common_model
         if loss is not None and context.is_auto and context.communicator and is_common:
             rates = (group.get("lr") for one in self._loop_parts.optimizers for group in getattr(one, "param_groups", ()))
-            self._role.caution.loss_watch.add(loss, next((rate for rate in rates if rate is not None), 0), status.world_size)
+            self.method._caution.loss_watch.add(loss, next((rate for rate in rates if rate is not None), 0), status.world_size)
 
     def clip_grad_norm_(self, parameters: Any, max_norm: float, norm_type: float = 2.0, **options: Any) -> torch.Tensor:
         """Clips the gradient's norm. Call it instead of `torch.nn.utils.clip_grad_norm_` if the run can divide `accumulation`.
@@ -439,7 +498,7 @@ class Participant:
             with contextlib.suppress(PCCLError):
                 self.method.communicator.publish(**{name: (value := float(value.detach() if torch.is_tensor(value) else value))})
                 if name == "loss":
-                    self._role.program.loss = value
+                    self.method._program.loss = value
 
     @property
     def status(self) -> TrainerStatus:
@@ -512,7 +571,7 @@ class Participant:
         instead, so that the program can save first. Without such a block, `keep_state` leaves that exit to the program."""
         self._finish(keep_state, early_stop)
         if self._ends_program and not keep_state:
-            end_if_left(self._role, self.method._island)
+            end_if_left(self._calls, self.method._island)
 
     def _finish(self, keep_state: bool = False, early_stop: bool = False) -> None:
         if not self.in_run:
@@ -539,7 +598,7 @@ class Participant:
             self._loop.report(Event.UPDATE)
         if kind is None:
             self.finish()
-            end_if_left(self._role, self.method._island)
+            end_if_left(self._calls, self.method._island)
             return
         with ignoring_dead_workers():
             self.leave()
@@ -551,7 +610,7 @@ def loop_of(peer: Participant, framework: Framework) -> tuple[Loop, Parts]:
     It also applies `framework.unfreezes`, because a subclass of the callback can have created the participant without the
     argument `_framework`."""
     peer._ends_program = False
-    if framework.unfreezes and not peer._framework.unfreezes and (model := peer._role.model.root) is not None:
+    if framework.unfreezes and not peer._framework.unfreezes and (model := peer._model.root) is not None:
         peer._framework = framework
-        peer._role.include(peer._additions(model))
+        peer.method._calls.include(peer._additions(model))
     return peer._loop, peer._loop_parts

@@ -6,26 +6,22 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol
 
-from .._state._program_state import Attached
-from .._state._schedule_pace import Pacer
-from .._state._schedule_part import Schedules
-from .._trainer import Trainer
+from .._model._program_state import Attached
+from .._model._schedules._schedule_pace import Pacer
+from .._model._schedules._schedule_part import Schedules
+from .._trainer._traits import Traits
 from ._data_place import DataPlace
-from ._final_model import FinalModel
-from ._registered import Registered
 from ._shared_epochs import SharedEpochs
 
 
 class Parts(NamedTuple):
-    """The components that a `Participant` creates for its `Loop`."""
+    """The parts of a training loop that a framework's steps need too."""
 
-    method: Trainer
+    traits: Traits
     optimizers: list[Any]
     schedulers: list[Any]
     data: DataPlace
     shared: SharedEpochs | None
-    registered: Registered
-    final_model: FinalModel
 
 
 class Best(Protocol):

@@ -10,12 +10,17 @@ import warnings
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from .._state import _dcp
-from .._state._program_state import Scope
-from .._state._trained import has_own_outside
-from .._training._record import Phase, RunRecord, RunState
+from .._model import _dcp
+from .._model._layouts._island import Island
+from .._model._model import Model
+from .._model._program_state import ProgramState, Scope
+from .._model._trained import Iterates, has_own_outside
+from .._trainer._calls import RunCalls
+from .._trainer._record import Phase, RunRecord, RunState
+from .._trainer._trainer import Trainer
+from ._final_model import FinalModel
 from ._loop_state import Loop
-from ._parts import Parts
+from ._registered import Registered
 from ._restore import count_of
 
 _FORMAT = 1
@@ -26,13 +31,29 @@ _NOT_BY_PROCESS = ("method", "run", "final_values", "by_process")
 class PeerState:
     """Implements `Participant.state_dict` and `Participant.load_state_dict`."""
 
-    def __init__(self, loop: Loop, parts: Parts) -> None:
+    def __init__(
+        self,
+        loop: Loop,
+        method: Trainer,
+        calls: RunCalls,
+        island: Island | None,
+        model: Model,
+        program: ProgramState,
+        iterates: Iterates,
+        final: FinalModel,
+        registered: Registered,
+        shares_epochs: bool,
+    ) -> None:
         self._loop = loop
-        self._method = parts.method
-        self._role = parts.method._role
-        self._final = parts.final_model
-        self._registered = parts.registered
-        self._shares_epochs = parts.shared is not None
+        self._method = method
+        self._calls = calls
+        self._island = island
+        self._model = model
+        self._program = program
+        self._iterates = iterates
+        self._final = final
+        self._registered = registered
+        self._shares_epochs = shares_epochs
         self._kept: dict[str, Any] | None = None
         """The state from just before the run's last average, which `save` returns after the end. It is None if none was kept."""
         self._loaded_run: dict[str, Any] = {}
@@ -43,7 +64,7 @@ class PeerState:
         # The copy is wrapped in a tuple, because torch.distributed.checkpoint stores a tuple as one opaque value.
         if process := _dcp.process_name():
             state["by_process"][process] = ({key: state[key] for key in state if key not in _NOT_BY_PROCESS},)
-        if self._role.phase is not Phase.MADE:
+        if self._calls.phase is not Phase.MADE:
             return state
         # Before the join, torch.distributed.checkpoint can load into this state, so `Template`s adopt the checkpoint's keys. It
         # replaces the outermost dictionary, which can be this state, by its own, so the inner ones are templates too.
@@ -53,11 +74,11 @@ class PeerState:
         return _dcp.Template.of(state, lambda stored: stored or None)
 
     def _present(self) -> dict[str, Any]:
-        state = {"format": _FORMAT, "method": self._method.state_dict(exact=True), **self._role.program.save(Scope.PEER)}
+        state = {"format": _FORMAT, "method": self._method.state_dict(exact=True), **self._program.save(Scope.PEER)}
         return state | {"orders": tuple(state["orders"]), "run": self._run(), "objects": (self._registered.save(),)}
 
     def _run(self) -> dict[str, Any]:
-        record = self._role.run.record
+        record = self._calls.run.record
         return {"record": {name: int(value) for name, value in dataclasses.asdict(record).items()}} if record.lineage else {}
 
     def _own_values(self, stored: set[str]) -> Iterable[str]:
@@ -75,8 +96,8 @@ class PeerState:
             raise ValueError("the state cannot be loaded: it lacks the key 'method'. Pass the complete result of state_dict")
         position = count_of(state, self._shares_epochs)
         # Release 2.2.0 also gave frozen tensors an outer state, which holds their initial values. They are called dormant.
-        dormant = set(state.get("dormant", self._role.model.expected if state.get("covers_optimizers") else ()))
-        self._role.model.dormant_in_checkpoint = frozenset(dormant)
+        dormant = set(state.get("dormant", self._model.expected if state.get("covers_optimizers") else ()))
+        self._model.dormant_in_checkpoint = frozenset(dormant)
         run = dict(state.get("run", {}))
         self._loaded_run = run
         was_finished = (loop.length or 0) <= run.get("finished_for", -1)
@@ -86,15 +107,15 @@ class PeerState:
         self._method.load_state_dict(state["method"])
         if record := run.get("record"):
             fields = {field.name: record[field.name] for field in dataclasses.fields(RunRecord) if field.name in record}
-            self._role.set_up(RunRecord(**fields | {"state": RunState(record["state"])}).as_setup())
-        if has_own_outside(self._role.model):
+            self._calls.set_up(RunRecord(**fields | {"state": RunState(record["state"])}).as_setup())
+        if has_own_outside(self._model):
             warnings.warn(
                 "the checkpoint has an outer state only for the trained parameters of the module, so the optimizer's other "
                 "parameters are not averaged. To average them, load the model without the state of PCCL",
                 stacklevel=3,
             )
         self._registered.load(*state.get("objects", ({},)))
-        known = *self._role.program.parts(Scope.PEER), "iterates"
+        known = *self._program.parts(Scope.PEER), "iterates"
         loop.load(
             {"iterates": [], "was_finished_by_order": was_finished} | {name: state[name] for name in known if name in state}
         )
@@ -109,16 +130,16 @@ class PeerState:
             final.guess(state.get("final", "{}"))
 
     def before_finish(self, keeps: bool, save: Callable[[], dict[str, Any]]) -> None:
-        if (island := self._method._island) is not None and island.replicas > 1:
+        if (island := self._island) is not None and island.replicas > 1:
             self._final.share(island)
-        if keeps or self._final or (self._method.status.run_finished and not self._role.program.directory):
+        if keeps or self._final or (self._method.status.run_finished and not self._program.directory):
             # A schedule-free optimizer's parameter copies are kept too: its own checkpoint will have them as after the average.
-            self._kept = save() | {"iterates": [one.clone() for one in self._role.context.iterates.copies()]}
+            self._kept = save() | {"iterates": [one.clone() for one in self._iterates.copies()]}
 
     def after_finish(self) -> None:
         loop = self._loop
         final = self._final
-        island = self._method._island
+        island = self._island
         earlier = self._loaded_run if final else {}
         final.restore()
         if not self._kept:

@@ -5,7 +5,7 @@ The program's actual steps show how many batches a step has, and how far a sched
 
 from __future__ import annotations
 
-from .._state._schedule_pace import Pacer
+from .._model._schedules._schedule_pace import Pacer
 from ._shared_epochs import SharedEpochs, wrong_count
 
 _FEWEST_STEPS = 12

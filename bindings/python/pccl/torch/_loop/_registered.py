@@ -18,11 +18,11 @@ import torch
 from ..._arguments import shown
 from .._base._launcher import refusal
 from .._base._torch_private import offset_of_shard
-from .._model import Model, local_part
-from .._state._encoding import Aside, decode, drop_unsaved, encode, refuse_unsent
-from .._state._program_state import Scope
-from .._training._record import Phase
-from .._training._role import Role
+from .._model._encoding import Aside, decode, drop_unsaved, encode, refuse_unsent
+from .._model._model import Model, local_part
+from .._model._program_state import ProgramState, Scope
+from .._trainer._calls import TensorCalls
+from .._trainer._record import Phase
 
 _MOST_IN_RECORD = 1 << 18
 """The most tensor elements that a shared object can have and still be sent inside the JSON record that a newcomer receives."""
@@ -98,17 +98,19 @@ def _own_part(values: torch.Tensor, offset: list[int] | None, own: torch.Tensor 
 class Registered:
     """The objects that the program has passed to `Participant.register` and `Participant.share`."""
 
-    def __init__(self, role: Role) -> None:
-        self._role = role
+    def __init__(self, calls: TensorCalls, model: Model, program: ProgramState) -> None:
+        self._calls = calls
+        self._model = model
+        self._program = program
         me = weakref.proxy(self)
         self.things: dict[str, Any] = {}
         self.shared: set[str] = set()
         self._waiting: dict[str, Packed] = {}
         """The states that the program has loaded before it has registered their objects. `add` applies them later."""
-        role.program.add("objects", Scope.RUN, lambda: me.offer())
+        program.add("objects", Scope.RUN, lambda: me.offer())
 
     def add(self, name: str, thing: Any, is_shared: bool) -> None:
-        if self._role.phase is not Phase.MADE:
+        if self._calls.phase is not Phase.MADE:
             raise RuntimeError("this participant cannot register objects: it has joined already. Do that before the `with` block")
         if not isinstance(thing, dict) and not (hasattr(thing, "state_dict") and hasattr(thing, "load_state_dict")):
             raise TypeError(
@@ -121,12 +123,12 @@ class Registered:
             refuse_unsent(_state_of(thing), tree, name, "a newcomer cannot receive")
             is_large = sum(one.numel() for one in tensors.values()) > _MOST_IN_RECORD
             if is_large or isinstance(thing, torch.nn.Module):
-                self._role.carry(lambda: _split(name, thing)[1])
+                self._calls.carry(lambda: _split(name, thing)[1])
             self.shared.add(name)
         self.things[name] = thing
         save = functools.partial(_state_of, thing)
-        load = functools.partial(_load_into, self._role.model, thing)
-        self._role.program.add(f"registered.{name}", Scope.OBJECT, save, load)
+        load = functools.partial(_load_into, self._model, thing)
+        self._program.add(f"registered.{name}", Scope.OBJECT, save, load)
         self.load(self._waiting)
 
     def _decode(self, name: str, tree: Any, values_of: Callable[[str], torch.Tensor]) -> None:
@@ -141,7 +143,7 @@ class Registered:
                 return whole
             return values if own is None else values.to(own.device)
 
-        _load_into(self._role.model, thing, drop_unsaved(decode(tree, _state_of(thing), make), tree))
+        _load_into(self._model, thing, drop_unsaved(decode(tree, _state_of(thing), make), tree))
 
     # ---- In `state_dict`
 
@@ -169,7 +171,7 @@ class Registered:
 
     def _offer(self, name: str) -> list[Any]:
         tree, tensors = _split(name, self.things[name])
-        carried = {path for path, one in self._role.model.carried.items() if path in tensors and one.shape == tensors[path].shape}
+        carried = {path for path, one in self._model.carried.items() if path in tensors and one.shape == tensors[path].shape}
         small = {path: local_part(one) for path, one in tensors.items() if path not in carried}
         fits = sum(one.nbytes for one in small.values()) * len(self.shared) <= _RECORD_BYTES
         return [tree, {path: [encode(one), _offset(tensors[path])] for path, one in small.items()}] if fits else []
@@ -183,7 +185,7 @@ class Registered:
             if any(one is None for one in parts.values()):
                 advice = "Shard it as that member does, before the call of share"
                 raise refusal(ValueError(f"this peer cannot join: a member has sent only a shard of {name}. {advice}"))
-            carried = {path: local_part(one.tensor) for path, one in self._role.model.carried.items()}
+            carried = {path: local_part(one.tensor) for path, one in self._model.carried.items()}
             self._decode(name, tree, (carried | parts).__getitem__)
         if is_needed and (missing := self.shared - offered.keys()):
             advice = "Share it at all peers, and create its large tensors before that call"

@@ -25,7 +25,7 @@ import json
 from collections.abc import Mapping
 from typing import Any, Literal, NamedTuple
 
-from .._training._record import Position
+from .._trainer._record import Position
 
 Source = Literal["own", "member"]
 

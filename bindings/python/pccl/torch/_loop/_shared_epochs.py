@@ -16,9 +16,10 @@ from typing import Any
 
 from ..._pccl import Epochs, Setup, StepReport
 from .._base._launcher import refusal
-from .._state._schedule import has_length
-from .._training._role import Role
-from .._training._status import TrainerStatus
+from .._model._schedules._schedule import has_length
+from .._trainer._calls import LoopCalls
+from .._trainer._readers import Readers
+from .._trainer._status import TrainerStatus
 from ._accumulation import Accumulation
 from ._data_check import difference
 from ._epoch_order import EpochOrder
@@ -36,17 +37,18 @@ def wrong_count(what: str, alone: float, counted: float, remedy: str) -> ValueEr
 class SharedEpochs:
     """Loads the samples that the run assigns to this peer, and converts the run's progress into this program's epoch and step."""
 
-    def __init__(self, role: Role, options: Options, accumulation: Accumulation) -> None:
+    def __init__(self, calls: LoopCalls, readers: Readers, options: Options, accumulation: Accumulation) -> None:
         assert options.epochs is not None
-        self._role = role
+        self._calls = calls
+        self._readers = readers
         self._wrapper = WrappedLoader(options.loaders[0])
         self._epochs = options.epochs
         self.accumulation = accumulation
         loader = self._wrapper.inner
         self.loader = loader
         # An item of a range stands for one batch of every process, which draws that batch itself.
-        place = (0, 1) if isinstance(options.loaders[0], range) else role.readers.place()
-        order = EpochOrder(loader, *place, role.readers.gather)
+        place = (0, 1) if isinstance(options.loaders[0], range) else readers.place()
+        order = EpochOrder(loader, *place, readers.gather)
         self._order = order
         self._prefetcher = Prefetcher(loader)
         self.length = max(1, round(options.epochs * order.places))
@@ -60,7 +62,7 @@ class SharedEpochs:
             order=order.fingerprint,
             shuffle=order.shuffle,
         )
-        role.set_up(Setup(epochs=shared))
+        calls.set_up(Setup(epochs=shared))
         self.position = 0
         """The number of samples that the whole run has trained on, across all epochs."""
         self.epoch = 0
@@ -217,7 +219,7 @@ class SharedEpochs:
         if self._sizes[batches] > self._sizes[self.per_step] and not self._is_step_known:
             self.per_step = batches
         self._has_short_step |= 0 < batches < self.per_step and not self._upcoming and not self._is_step_known
-        return samples * self._order.ranks / self._role.readers.place()[1]
+        return samples * self._order.ranks / self._readers.place()[1]
 
     def note_rates(self, groups: list[dict[str, Any]], step: int) -> None:
         """Tells the C++ trainer, once per epoch, whether the learning rate has stayed steady. Call it in the step after `step`.
@@ -230,7 +232,7 @@ class SharedEpochs:
         if epoch != self.epoch:
             self._peak_rates = self.epoch, (rates := [float(one or 0) for one in given])
             has_jumped = any(now > 2 * then for now, then in itertools.zip_longest(rates, peaks, fillvalue=0.0))
-            self._role.report(StepReport(has_steady_rate=bool(rates) and not (peaks and has_jumped)))
+            self._calls.report(StepReport(has_steady_rate=bool(rates) and not (peaks and has_jumped)))
         elif (step + 1) % self.epoch_steps and all(getattr(one, "is_cpu", True) for one in given):
             peaks[:] = [max(float(now or 0), then) for now, then in itertools.zip_longest(given, peaks, fillvalue=0.0)]
 
@@ -238,7 +240,7 @@ class SharedEpochs:
         """Raises if this machine's processes have different data sets although PCCL divides the indices among them.
 
         PCCL does so if each process's loader would read its whole data set, so those data sets must be equal."""
-        if self._order.per_take > self._order.per_batch and any(difference(data, one) for one in self._role.readers.gather(data)):
+        if self._order.per_take > self._order.per_batch and any(difference(data, one) for one in self._readers.gather(data)):
             raise refusal(
                 ValueError(
                     f"an epoch would miss samples: each of this machine's {self._order.ranks} processes reads only a part of its "
@@ -276,7 +278,7 @@ class SharedEpochs:
         if self.is_length_estimated and length > self.length:
             self.length = length
             self._epochs = length / self._order.places
-            self._role.set_up(Setup(run_steps=length))
+            self._calls.set_up(Setup(run_steps=length))
 
     def length_for(self, steps: int) -> int:
         """Returns the length, in samples, of a run in which this program alone would make `steps` optimizer steps."""
@@ -305,7 +307,7 @@ class SharedEpochs:
 
     def take(self) -> bool:
         """Asks the C++ trainer for samples if none are left, without waiting. Returns whether the program has a next batch."""
-        while not self._taken and not self.has_epoch_ended and self._receive(*self._role.take_samples(*self._request())):
+        while not self._taken and not self.has_epoch_ended and self._receive(*self._calls.take_samples(*self._request())):
             pass
         return bool(self._taken) and not self.is_overtaken
 
@@ -313,9 +315,9 @@ class SharedEpochs:
         """Waits until the run assigns samples, the epoch ends, or the peer must end, and returns the status.
 
         Call it when `take` has no batch although the epoch has not ended."""
-        taken = self._role.take_samples(*self._request(), waits=True)
+        taken = self._calls.take_samples(*self._request(), waits=True)
         # The seed is read again, because the peer can have joined another run while it waited.
-        self.seed = (status := self._role.status).seed
+        self.seed = (status := self._calls.status).seed
         self._receive(*taken)
         return status
 

@@ -9,8 +9,8 @@ from typing import Any
 
 import torch
 
-from .._state._schedule import hooked_layer
-from .._state._step_rates import is_captured
+from .._model._schedules._schedule import hooked_layer
+from .._model._schedules._step_rates import is_captured
 
 _KEPT = 5
 """The number of recent update times of which the median is taken. That is enough to ignore the first step, which allocates the

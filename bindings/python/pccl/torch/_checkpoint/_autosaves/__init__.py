@@ -1,0 +1,1 @@
+"""The layout of a framework's autosaves, and the rule by which a program finds its own."""

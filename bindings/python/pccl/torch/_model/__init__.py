@@ -1,0 +1,1 @@
+"""A program's tensors, optimizers, master weights and further state, and their encoding."""

@@ -1,0 +1,1 @@
+"""Islands, and the conversion between the shards of machines that divide a model differently."""

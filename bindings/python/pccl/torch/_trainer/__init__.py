@@ -1,0 +1,1 @@
+"""The training methods, and the one class that calls the C++ trainer."""
