@@ -89,7 +89,7 @@ def copy(tmp_path_factory: pytest.TempPathFactory) -> pathlib.Path:
         ("docs/reference/settings.md", "| 64 |", "| 65 |", "settings.md differs from the code"),
         ("docs/reference/environment.md", "`json`", "`xml`", "environment.md differs from the code"),
         ("src/api/state.cc", "#include", 'auto added = std::getenv("ADDED");\n#include', "variable ADDED has no description"),
-        (METHODS, "__all__ =", 'os.environ.get("ADDED")\n__all__ =', "variable ADDED has no description"),
+        (METHODS, "\n__all__", '\nos.environ.get("ADDED")\n__all__', "variable ADDED has no description"),
         ("src/api/comm_config.cc", '"PCCL_SITE"', "nullptr", "no source uses the variable PCCL_SITE"),
         ("src/base/state_folder.cc", "/.local/state", "/.state", "no source that uses XDG_STATE_HOME has its default"),
         ("include/pccl/pccl.h", "*site;", "*place;", "pcclCommConfig_t has no field site"),

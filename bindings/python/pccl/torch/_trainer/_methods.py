@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from ..._communicator import Communicator
     from .._model._layouts._island import Island
 
-__all__ = [
+__all__: list[str] = [
     "CO2", "AsyncDiLoCo", "AutoDiLoCo", "DiLoCo", "EagerDiLoCo", "Gossip", "Local", "PushSum", "SparseLoCo", "StreamingDiLoCo",
 ]
 
