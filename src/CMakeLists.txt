@@ -32,7 +32,8 @@ endif()
 set(parts_of_protocol status)
 set(parts_of_device check)
 set(parts_of_peer memory trace link control transfer ops relay)
-set(parts_of_train simd state compute checkpoint run program average catch_up epochs schedule outer fixed adaptive gossip)
+set(parts_of_train simd state settings compute checkpoint run program average catch_up epochs schedule core methods methods/outer
+                   methods/fixed methods/adaptive methods/gossip trainer interface)
 function(pccl_layer name)
   list(TRANSFORM parts_of_${name} REPLACE ".+" "${name}/\\0/*.cc" OUTPUT_VARIABLE parts)
   file(GLOB sources CONFIGURE_DEPENDS ${name}/*.cc ${parts})
@@ -68,7 +69,8 @@ pccl_compile_together(pccl_master master/tokens.cc)
 pccl_compile_together(pccl_peer "peer/link/*.cc peer/relay/*.cc" peer/ops/*.cc peer/ops/one_hop_device.cc
                       peer/ops/ring_device.cc)
 pccl_compile_together(pccl_api "api/comm_api.cc api/reduce_call.cc api/shard_api.cc api/sparse_api.cc")
-pccl_compile_together(pccl_train "train/outer/outer_*.cc train/outer/fragment_sync.cc train/fixed/*.cc train/adaptive/*.cc train/schedule/*.cc train/*/outer_rule.cc train/state/outer_state.cc train/state/memory.cc train/trainer.cc" train/method.cc)
+pccl_compile_together(pccl_train "train/methods/outer/outer_*.cc train/methods/outer/fragment_sync.cc train/methods/fixed/*.cc train/methods/adaptive/*.cc train/schedule/*.cc train/*/outer_rule.cc train/state/outer_state.cc train/state/memory.cc"
+                      "train/core/*.cc train/trainer/*.cc" train/settings/method_table.cc)
 pccl_compile_quickly(pccl_wire pccl_protocol pccl_master pccl_api)
 # Each dependency belongs to one layer. It is PUBLIC if programs that link the layer's objects need the library as well.
 # Only the headers of spdlog and of its formatter are used, so that the libraries need neither at run time.

@@ -20,11 +20,9 @@ from class_sizes import class_sizes
 LAYERS = ["base", "op", "wire", "topology", "collective", "protocol", "kernel", "device", "codec", "net", "tls", "master", "peer", "api", "train"]
 # The folders of peer have an order too; "" is peer itself. Those in one set do not include each other.
 PARTS = [{"memory"}, {"trace"}, {"link"}, {"control", "transfer", "ops"}, {"relay"}, {""}]
-# The order of the folders of train, as in PARTS. Each file of train itself counts as a part of a folder in TRAIN_FILES.
+# The order of the folders of train, as in PARTS. The methods come before the trainer, so they cannot reach it.
 TRAIN_PARTS = [{"simd", "epochs"}, {"state"}, {"settings"}, {"compute", "run"}, {"average", "checkpoint", "program", "schedule"}, {"catch_up"},
-               {"trainer"}, {"outer", "gossip"}, {"fixed", "adaptive"}, {"interface"}]
-TRAIN_FILES = {"simd": "bytes", "settings": "config|definition|gossip_settings|memory_need|method|stability",
-               "interface": "make_trainer|python_calls|trainer_api", "trainer": r"life|trainer\w*"}
+               {"core"}, {"methods"}, {"methods/outer", "methods/gossip"}, {"methods/fixed", "methods/adaptive"}, {"trainer"}, {"interface"}]
 # The schedules only decide. They may include no other file of run and compute than these.
 SCHEDULES, FOR_SCHEDULES = "train/schedule/", ("train/run/clock.h", "train/compute/auto_rule.h")
 TORCH = "bindings/python/pccl/torch"
@@ -43,15 +41,14 @@ LOOP_FILES, MOST_OF_LOOP, HAS_OWN_FIELDS = ("_loop_state.py", "_epoch_loop.py"),
 # The fields and methods of the ten largest classes. The numbers may only fall, and no other class may exceed the smallest sum.
 LARGEST_CLASSES = {
     ("src/protocol/master.h", "Master"): (56, 218),
-    ("src/train/trainer.h", "Trainer"): (61, 197),
     ("src/protocol/peer.h", "Peer"): (70, 139),
     ("src/peer/link/link.h", "Link"): (65, 91),
     ("src/peer/link/lane.h", "Lane"): (66, 85),
     ("src/peer/runtime.h", "Runtime"): (51, 98),
-    ("src/train/adaptive/adaptive_trainer.h", "AdaptiveTrainer"): (28, 99),
-    ("src/train/run/run_membership.h", "RunMembership"): (40, 59),
+    ("src/train/methods/adaptive/adaptive_method.h", "AdaptiveMethod"): (28, 96),
+    ("src/train/run/run_membership.h", "RunMembership"): (39, 59),
     ("src/peer/ops/engine.h", "Engine"): (28, 61),
-    ("src/train/gossip/gossip_trainer.h", "GossipTrainer"): (29, 57),
+    ("src/train/schedule/adaptive_schedule.h", "AdaptiveSchedule"): (23, 63),
 }
 PURE = {"op", "wire", "topology", "collective", "protocol"}
 PUBLIC_EVERYWHERE = {"pccl/address.h", "pccl/status.h", "pccl/ports.h"}
@@ -130,7 +127,7 @@ def include_breach(layer, path):
 
 def part_of_train(path: str) -> str:
     _, *folders, name = path.split("/")
-    return "/".join(folders) or next((part for part, files in TRAIN_FILES.items() if re.fullmatch(files, name.split(".")[0])), name)
+    return "/".join(folders) or name
 
 
 def train_breach(source: str, included: str) -> str | None:
@@ -354,8 +351,8 @@ def self_test():
         "src/master/h.cc": '#include "peer/ops/engine.h"\n',
         "src/peer/i.cc": '#include "master/server.h"\n',
         "src/train/state/a.cc": '#include "train/compute/arithmetic.h"\n',
-        "src/train/fixed/a.cc": '#include "train/adaptive/pace.h"\n',
-        "src/train/trainer.cc": '#include "train/outer/outer_trainer.h"\n',
+        "src/train/methods/fixed/a.cc": '#include "train/methods/adaptive/pace.h"\n',
+        "src/train/methods/gossip/a.cc": '#include "train/trainer/trainer.h"\n',
         "src/train/loose.cc": "#include <vector>\n",
         "src/train/schedule/a.cc": '#include "train/run/collectives.h"\n',
         "src/train/schedule/b.cc": "auto t = std::chrono::steady_clock::now();\n",
@@ -394,7 +391,7 @@ def self_test():
         "src/protocol/b.cc": 'const char *words = "steady_clock is named here";\nint brand(int);\n#include "base/log.h"\nLogLevel level;\n',
         "src/master/c.cc": '#include <uv.h>\n#include <thread>\n#include "protocol/master.h"\n',
         "src/api/d.cc": '#include "master/server.h"\n#include "peer/peer.h"\n#include <pccl/pccl.h>\n',
-        "src/train/fixed/a.cc": '#include "train/trainer.h"\n#include "train/schedule/rounds.h"\n',
+        "src/train/methods/fixed/a.cc": '#include "train/core/model.h"\n#include "train/schedule/rounds.h"\n',
         "src/train/run/e.cc": "#include <pccl/train.h>\n#include <hwy/highway.h>\n#include \"base/result.h\"\n",
         "src/system/posix/descriptors.cc": "int s = ::socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);\n",
         "src/peer/ops/h.cc": '#include "peer/link/lane.h"\n#include "peer/ops/request.h"\n#include "net/stream.h"\n',

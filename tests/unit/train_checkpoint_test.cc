@@ -13,7 +13,7 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
-#include "train/config.h"
+#include "train/settings/config.h"
 #include "unit/train_parameters.h"
 
 namespace pccl::train {

@@ -1,5 +1,5 @@
 // The checks and warnings of a trainer's configuration, and configurations of other releases.
-#include "train/config.h"
+#include "train/settings/config.h"
 
 #include <cstddef>
 #include <cstring>

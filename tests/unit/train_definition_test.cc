@@ -10,9 +10,9 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
-#include "train/config.h"
-#include "train/definition.h"
-#include "train/trainer.h"
+#include "train/settings/config.h"
+#include "train/settings/definition.h"
+#include "train/trainer/trainer.h"
 #include "unit/train_fake_run.h"
 
 using namespace pccl::train;

@@ -89,9 +89,9 @@ private:
 };
 
 /// The parameters of a peer, which the inner optimizer changes on the host.
-class Model {
+class DeviceModel {
 public:
-    Model(const std::vector<std::size_t> &counts, pcclDataType_t type, bool on_device) : type_(type) {
+    DeviceModel(const std::vector<std::size_t> &counts, pcclDataType_t type, bool on_device) : type_(type) {
         std::size_t at = 0;
         for (const std::size_t count : counts) {
             Values values(count);
@@ -105,12 +105,12 @@ public:
         }
         upload();
     }
-    ~Model() {
+    ~DeviceModel() {
         for (Tensor &tensor : tensors_)
             pccl_sim_free(tensor.on_device);
     }
-    Model(const Model &) = delete;
-    Model &operator=(const Model &) = delete;
+    DeviceModel(const DeviceModel &) = delete;
+    DeviceModel &operator=(const DeviceModel &) = delete;
 
     std::vector<Parameter> parameters() {
         std::vector<Parameter> out;

@@ -48,7 +48,7 @@ std::vector<Outcome> train(const Case &c, Where where, int steps = 12) {
     for (int id = 0; id < kPeers; ++id) {
         threads.emplace_back([&, id] {
             Outcome &out = outcomes[static_cast<std::size_t>(id)];
-            Model model(c.counts, c.type, where != Where::host);
+            DeviceModel model(c.counts, c.type, where != Where::host);
             std::unique_ptr<Trainer> trainer;
             Status outcome = Trainer::make(config, std::make_unique<OverHost>(run.peer(id)), model.parameters(), trainer);
             if (outcome) outcome = trainer->join();
@@ -149,7 +149,7 @@ struct Alone {
     }
     pcclTrainerConfig_t config{};
     FakeRun run;
-    Model model{{100, 20}, pcclFloat, true};
+    DeviceModel model{{100, 20}, pcclFloat, true};
     std::unique_ptr<Trainer> trainer;
     Status made;
 };

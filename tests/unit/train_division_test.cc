@@ -3,8 +3,8 @@
 
 #include <gmock/gmock.h>
 
-#include "train/adaptive/sample_words.h"
 #include "train/epochs/division.h"
+#include "train/methods/adaptive/sample_words.h"
 
 namespace pccl::train {
 namespace {

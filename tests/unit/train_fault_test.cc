@@ -122,10 +122,7 @@ TEST(Divergence, IsDetectedAndRepairedFromTheOthers) {
     training.before_step = [&](Trainer &trainer, int id, std::uint64_t step) {
         if (id != 2 || step != 12 || done.exchange(true)) return;
         // One bit of a peer's state changes, as after a memory fault.
-        struct Reach : Trainer {
-            static OuterState &of(Trainer &t) { return static_cast<Reach &>(t).state_; }
-        };
-        Reach::of(trainer).parameters[3] += 1.0F;
+        trainer.model().state().parameters[3] += 1.0F;
     };
     const auto logs = training.train(3);
     for (const auto &[id, log] : logs) {

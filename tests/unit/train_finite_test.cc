@@ -5,7 +5,7 @@
 #include <vector>
 
 #include "suite/brief.h"
-#include "train/gossip/gossip_trainer.h"
+#include "train/methods/gossip/gossip_method.h"
 #include "unit/train_fake_mail.h"
 #include "unit/train_local_training.h"
 

@@ -8,7 +8,7 @@
 
 #include <pccl/train.h>
 
-#include "train/gossip/variance.h"
+#include "train/methods/gossip/variance.h"
 #include "train/simd/vector.h"
 #include "unit/each_target.h"
 #include "unit/float_modes.h"

@@ -1,12 +1,12 @@
 // Gossip and push-sum against small references in double precision, and the conservation of push-sum's sums when peers are lost.
 #include "suite/brief.h"
-#include "train/gossip/gossip_trainer.h"
+#include "train/methods/gossip/gossip_method.h"
 
 #include <cmath>
 #include <numeric>
 #include <random>
 
-#include "train/gossip/variance.h"
+#include "train/methods/gossip/variance.h"
 #include "unit/train_fake_mail.h"
 #include "unit/train_local_training.h"
 
@@ -292,14 +292,14 @@ Totals push(GossipTraining &training, int peers, const std::function<void(Values
                 inner(w, id, trainer->status().inner_steps);
                 outcome = trainer->step(false);
                 const std::lock_guard lock(mutex);
-                out.smallest = std::min(out.smallest, static_cast<GossipTrainer &>(*trainer).weight());
+                out.smallest = std::min(out.smallest, static_cast<const GossipMethod &>(trainer->method()).weight());
             }
         });
     }
     for (auto &thread : threads)
         thread.join();
     for (const auto &[id, trainer] : trainers) {
-        const auto &t = static_cast<GossipTrainer &>(*trainer);
+        const auto &t = static_cast<const GossipMethod &>(trainer->method());
         for (std::size_t i = 0; i < kElements; ++i)
             out.x[i] += t.numerator()[i];
         out.w += t.weight();

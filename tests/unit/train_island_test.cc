@@ -157,10 +157,7 @@ TEST(Island, DivergedPartIsRepairedWithoutTheOthers) {
     std::atomic<bool> done{false};
     world.before_step = [&](Trainer &trainer, int part, int island, std::uint64_t step) {
         if (part != 1 || island != 2 || step != 7 || done.exchange(true)) return;
-        struct Reach : Trainer {
-            static OuterState &of(Trainer &t) { return static_cast<Reach &>(t).state_; }
-        };
-        Reach::of(trainer).parameters[3] += 1.0F;
+        trainer.model().state().parameters[3] += 1.0F;
     };
     world.train();
     for (std::size_t part = 0; part < kParts; ++part) {

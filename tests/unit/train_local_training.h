@@ -15,8 +15,8 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
-#include "train/config.h"
-#include "train/trainer.h"
+#include "train/settings/config.h"
+#include "train/trainer/trainer.h"
 #include "unit/train_fake_run.h"
 
 namespace pccl::train {

@@ -10,7 +10,7 @@
 
 #include <gtest/gtest.h>
 
-#include "train/config.h"
+#include "train/settings/config.h"
 #include "train/simd/vector.h"
 #include "unit/each_target.h"
 

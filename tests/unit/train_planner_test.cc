@@ -5,7 +5,7 @@
 
 #include <gmock/gmock.h>
 
-#include "train/fixed/loss_of_defaults.h"
+#include "train/methods/fixed/loss_of_defaults.h"
 
 namespace pccl::train {
 namespace {

@@ -5,7 +5,7 @@
 
 #include <gtest/gtest.h>
 
-#include "train/config.h"
+#include "train/settings/config.h"
 
 namespace pccl::train {
 namespace {

@@ -1,5 +1,5 @@
 // The bound of stable learning rates, compared with the recurrence that it comes from.
-#include "train/stability.h"
+#include "train/settings/stability.h"
 
 #include <cmath>
 

@@ -1,9 +1,9 @@
-// The named states of an OuterTrainer, and their transitions.
+// The named states of a trainer and of its OuterRounds, and their transitions.
 #include <gtest/gtest.h>
 
-#include "train/life.h"
-#include "train/outer/participation.h"
-#include "train/outer/state_health.h"
+#include "train/core/life.h"
+#include "train/core/participation.h"
+#include "train/methods/outer/state_health.h"
 #include "train/schedule/admission.h"
 
 namespace pccl::train {

@@ -8,8 +8,8 @@
 #include "kernel/sparse.h"
 #include "train/average/host_step.h"
 #include "train/compute/arithmetic.h"
-#include "train/config.h"
-#include "train/memory_need.h"
+#include "train/settings/config.h"
+#include "train/settings/memory_need.h"
 
 namespace pccl::train::stored {
 namespace {

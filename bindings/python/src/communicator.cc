@@ -7,7 +7,7 @@
 #include <nanobind/stl/string.h>
 
 #include "program.h"
-#include "train/python_calls.h"
+#include "train/interface/python_calls.h"
 
 namespace pccl_python {
 

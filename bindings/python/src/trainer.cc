@@ -10,7 +10,7 @@
 
 #include "base/resources.h"
 #include "program.h"
-#include "train/python_calls.h"
+#include "train/interface/python_calls.h"
 
 namespace pccl_python {
 
@@ -296,18 +296,19 @@ pccl::train::Phase Trainer::phase() const { return pccl::train::life_of(trainer_
 nb::tuple Trainer::take_samples(std::uint64_t epoch, std::uint64_t most, std::uint64_t ahead,
                                 const std::optional<nb::bytes> &attachment) {
     const std::string bytes = attachment ? std::string(attachment->c_str(), attachment->size()) : "";
-    pccl::train::Trainer::Places taken, upcoming;
+    pccl::train::Places taken, upcoming;
     std::uint64_t position = 0, shuffle = 0, accumulation = 0, length = 0;
     with_library("pcclTrainerTakeSamples", Access::trains, [&](pccl::train::Trainer &t) -> pccl::Status {
-        PCCL_TRY(attachment ? t.await_samples(epoch, most, bytes, taken) : t.take_samples(epoch, most, taken));
+        PCCL_TRY(attachment ? t.sampling().await_samples(epoch, most, bytes, taken)
+                            : t.sampling().take_samples(epoch, most, taken));
         const pcclTrainerStatus_t status = t.status();
         position = status.inner_steps;
         accumulation = status.accumulation;
-        shuffle = t.shuffle();
-        length = t.longest_length();
-        return taken.empty() ? pccl::Status{} : t.upcoming_samples(epoch, ahead, upcoming);
+        shuffle = t.epochs().shuffle();
+        length = t.epochs().longest_length();
+        return taken.empty() ? pccl::Status{} : t.sampling().upcoming_samples(epoch, ahead, upcoming);
     });
-    const auto listed = [](const pccl::train::Trainer::Places &places) {
+    const auto listed = [](const pccl::train::Places &places) {
         nb::list ranges;
         for (const auto &[first, count] : places)
             ranges.append(nb::make_tuple(first, count));
@@ -339,7 +340,7 @@ nb::tuple Trainer::queue_on(std::uintptr_t stream, const nb::object &buffer) {
         // A sync in flight can still use an earlier buffer, so all are kept.
         kept_["pccl.staging." + std::to_string(reinterpret_cast<std::uintptr_t>(view.data()))] = buffer;
     }
-    pccl::train::Trainer::Queueing answer;
+    pccl::train::Queueing answer;
     with_library("pcclTrainerStep", Access::reads, [&](pccl::train::Trainer &t) {
         answer = t.queue_on(reinterpret_cast<void *>(stream), memory);  // NOLINT(performance-no-int-to-ptr): from PyTorch
         return pccl::Status{};

@@ -14,7 +14,7 @@
 
 #include "communicator.h"
 #include "runtime.h"
-#include "train/life.h"
+#include "train/core/life.h"
 #include "train/state/parameter_access.h"
 #include "trainer_structs.h"
 #include "view.h"
@@ -53,7 +53,7 @@ public:
                            const std::optional<nb::bytes> &attachment);
     void synchronize(const nb::bytes &attachment, std::optional<double> timeout);
     nb::bytes take_attachment();
-    /// Returns the fields of pccl::train::Trainer::Queueing. `buffer` is a View of bytes, or None for no buffer.
+    /// Returns the fields of pccl::train::Queueing. `buffer` is a View of bytes, or None for no buffer.
     nb::tuple queue_on(std::uintptr_t stream, const nb::object &buffer);
     void take_final_model(std::uint64_t step);
     bool confirm_end();

@@ -1,8 +1,8 @@
 // Makes a Trainer from the settings of a method, and tells their defaults. See trainer.h.
 #include <nanobind/stl/string.h>
 
-#include "train/config.h"
-#include "train/python_calls.h"
+#include "train/interface/python_calls.h"
+#include "train/settings/config.h"
 #include "trainer.h"
 
 namespace pccl_python {

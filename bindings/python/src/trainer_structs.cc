@@ -5,7 +5,7 @@
 #include <nanobind/stl/string.h>
 #include <nanobind/stl/vector.h>
 
-#include "train/life.h"
+#include "train/core/life.h"
 
 namespace pccl_python {
 

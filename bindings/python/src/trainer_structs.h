@@ -1,9 +1,9 @@
-// The structs and enumerations of train/trainer_interface.h, for Python.
+// The structs and enumerations of train/core/trainer_interface.h, for Python.
 #pragma once
 
 #include <nanobind/nanobind.h>
 
-#include "train/trainer_interface.h"
+#include "train/core/trainer_interface.h"
 
 namespace pccl_python {
 

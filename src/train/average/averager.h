@@ -5,8 +5,8 @@
 // or all are repeated, so a weight always belongs to the contribution that it was sent with. Each attempt has the same
 // contribution. A contribution that is not finite is left out: its peer contributes zeros, all members learn this with
 // the average (train/average/contribution_summary.h), and the average is that of the others. The same holds for a peer whose
-// program is late (train/outer/attendance.h). Where all contributions are finite, no bit of the average depends on this. A worker
-// carries out the launched averages in the order of the launch() calls. One thread owns the averager and calls it.
+// program is late (train/methods/outer/attendance.h). Where all contributions are finite, no bit of the average depends on this.
+// A worker carries out the launched averages in the order of the launch() calls. One thread owns the averager and calls it.
 #pragma once
 
 #include <atomic>

@@ -2,7 +2,7 @@
 #include "train/average/sparse_average.h"
 
 #include "train/average/average_streams.h"
-#include "train/method.h"
+#include "train/settings/method_table.h"
 
 namespace pccl::train {
 namespace {

@@ -12,10 +12,10 @@
 #include "device/copy.h"
 #include "kernel/quantize.h"
 #include "kernel/sparse.h"
-#include "train/bytes.h"
 #include "train/compute/angle.h"
 #include "train/compute/arithmetic.h"
 #include "train/compute/squares.h"
+#include "train/simd/bytes.h"
 #include "train/simd/vector.h"
 
 namespace pccl::train {

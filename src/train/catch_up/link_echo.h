@@ -6,9 +6,9 @@
 #include <optional>
 
 #include "kernel/hash.h"
-#include "train/bytes.h"
 #include "train/catch_up/catch_up_notes.h"
 #include "train/run/clock.h"
+#include "train/simd/bytes.h"
 #include "wire/fetch_calls.h"
 
 namespace pccl::train {

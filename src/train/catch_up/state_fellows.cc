@@ -5,8 +5,8 @@
 #include <algorithm>
 
 #include "kernel/hash.h"
-#include "train/bytes.h"
 #include "train/catch_up/state_follower.h"
+#include "train/simd/bytes.h"
 
 namespace pccl::train {
 

@@ -8,7 +8,7 @@
 #include "base/units.h"
 #include "kernel/hash.h"
 #include "train/average/stored_average.h"
-#include "train/bytes.h"
+#include "train/simd/bytes.h"
 
 namespace pccl::train {
 namespace {

@@ -4,7 +4,7 @@
 #include <algorithm>
 
 #include "kernel/hash.h"
-#include "train/bytes.h"
+#include "train/simd/bytes.h"
 
 namespace pccl::train {
 namespace {

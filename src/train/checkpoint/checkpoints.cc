@@ -10,7 +10,7 @@
 #include "device/copy.h"
 #include "system/paths.h"
 #include "train/compute/arithmetic.h"
-#include "train/method.h"
+#include "train/settings/method_table.h"
 
 namespace pccl::train {
 namespace {

@@ -10,7 +10,7 @@
 #include "base/assert.h"
 #include "base/resources.h"
 #include "train/checkpoint/checkpoints.h"
-#include "train/method.h"
+#include "train/settings/method_table.h"
 
 namespace pccl::train {
 namespace {

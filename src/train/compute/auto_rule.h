@@ -11,7 +11,7 @@
 
 #include "train/compute/step_factors.h"
 #include "train/epochs/rate_scale.h"
-#include "train/method.h"
+#include "train/settings/method_table.h"
 #include "train/state/outer_state.h"
 
 namespace pccl::train {

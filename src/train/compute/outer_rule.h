@@ -10,7 +10,7 @@
 #include <pccl/train.h>
 
 #include "train/compute/step_factors.h"
-#include "train/method.h"
+#include "train/settings/method_table.h"
 #include "train/simd/vector.h"
 #include "train/state/outer_state.h"
 

@@ -44,7 +44,7 @@ struct AverageMeasures {
     double last_norm = 0.0;
     /// The squared norm that the average would have if its contributions were independent. Only uneven averages measure it.
     double noise_square = 0.0;
-    /// The longest memory of a member's inner optimizer, in steps; see Trainer::set_inner_memory.
+    /// The longest memory of a member's inner optimizer, in steps; see StepReport::inner_memory.
     std::uint64_t inner_memory = 0;
     /// The squared norm of the outer parameters, if it was requested.
     double parameter_square = 0.0;

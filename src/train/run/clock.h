@@ -22,6 +22,22 @@ inline Clock::Time::duration duration_of(double seconds) {
     return std::chrono::duration_cast<Clock::Time::duration>(std::chrono::duration<double>(seconds));
 }
 
+/// Adds the time between its construction and its destruction to `total`, in seconds. A stopwatch within another adds nothing
+/// more.
+class Stopwatch {
+public:
+    Stopwatch(Clock &clock, double &total) : clock_(clock), total_(total), before_(total), start_(clock.now()) {}
+    ~Stopwatch() { total_ = before_ + std::chrono::duration<double>(clock_.now() - start_).count(); }
+    Stopwatch(const Stopwatch &) = delete;
+    Stopwatch &operator=(const Stopwatch &) = delete;
+
+private:
+    Clock &clock_;
+    double &total_;
+    const double before_;
+    const Clock::Time start_;
+};
+
 /// The steady clock of this machine. Thread-safe.
 Clock &machine_clock();
 

@@ -62,14 +62,14 @@ private:
 }  // namespace
 
 RunMembership::RunMembership(Collectives &collectives, IslandConsensus &consensus, const std::atomic<bool> &interrupted,
-                             RunMembershipOptions options, State state, JoinHooks &hooks, Safeguard &safeguard)
-    : collectives_(collectives), consensus_(consensus), interrupted_(interrupted), options_(options), state_(std::move(state)),
-      hooks_(hooks), safeguard_(safeguard), question_(
-                                                collectives.worker(), [this](bool &wait) { return ask(wait); },
-                                                [this] {
-                                                    dropped_ = true;
-                                                    collectives_.abort();
-                                                }) {}
+                             RunMembershipOptions options, Safeguard &safeguard)
+    : collectives_(collectives), consensus_(consensus), interrupted_(interrupted), options_(options), safeguard_(safeguard),
+      question_(
+          collectives.worker(), [this](bool &wait) { return ask(wait); },
+          [this] {
+              dropped_ = true;
+              collectives_.abort();
+          }) {}
 
 Status RunMembership::connect(Clock::Time deadline) {
     constexpr std::string_view kCall = "pcclConnect: ";
@@ -77,7 +77,7 @@ Status RunMembership::connect(Clock::Time deadline) {
     LastingWarnings warnings;
     for (;;) {
         if (interrupted_) return interruption();
-        auto outcome = hooks_.connect();
+        auto outcome = hooks_->connect();
         if (outcome) return outcome;
         if (interrupted_) return interruption();
         const bool may_pass = is_cut_off(outcome) || outcome.code() == pcclRankConnectionLost;
@@ -107,9 +107,9 @@ Status RunMembership::join(SyncResult &result, bool usable) {
     for (bool has_told = false;;) {
         if (!collectives_.connected()) PCCL_TRY(connect(collectives_.clock().now() + limit));
         const bool is_fresh = joining_claim_.standing == Standing::fresh;
-        if (const std::uint64_t step = is_fresh ? step_saved_elsewhere(collectives_.news(), hooks_.directory()) : 0) {
+        if (const std::uint64_t step = is_fresh ? step_saved_elsewhere(collectives_.news(), hooks_->directory()) : 0) {
             const std::string cause = "this experiment has an unfinished run, which another machine has saved at " +
-                                      hooks_.text_of(step) +
+                                      hooks_->text_of(step) +
                                       ". Start a machine with that checkpoint, or set PCCL_OLD_RUN=ignore to begin again";
             // The peer waits outside the group, so that it need not admit that machine. An island cannot connect again,
             // and is restarted instead.
@@ -174,7 +174,7 @@ Status RunMembership::highest(std::span<std::uint64_t> words) {
 
 /// Counts members and newcomers with an operation of all members, so that each gets the same numbers.
 Status RunMembership::count_members() {
-    const JoinHooks::Needs own = hooks_.needs();
+    const JoinHooks::Needs own = hooks_->needs();
     std::array<std::uint64_t, 6> sums{1,
                                       newcomer_ ? 1U : 0U,
                                       newcomer_ && own.introduction ? 1U : 0U,
@@ -215,7 +215,7 @@ Status RunMembership::await_quorum(SyncResult &result) {
         if (!outcome) return outcome;
         std::uint64_t islands = world_ + finishers_ + resting_;
         PCCL_TRY(consensus_.smallest(IslandConsensus::Topic::world, islands));
-        hooks_.on_quorum(islands >= options_.min_peers);
+        hooks_->on_quorum(islands >= options_.min_peers);
         warning.update(islands, options_.min_peers);
         if (islands < options_.min_peers) {
             // The pause gives the others time to see the newcomers, and avoids a busy loop.
@@ -253,14 +253,14 @@ Status RunMembership::wait_for_absentees(const std::string &why, bool &has_told)
     if (!why.empty() && !std::exchange(has_told, true))
         pcclLogWarning(("this peer waits: " + why.substr(why.starts_with(kCall) ? kCall.size() : 0)).c_str());
     has_waited_ = true;
-    hooks_.on_quorum(false);
+    hooks_->on_quorum(false);
     collectives_.clock().pause(kAskAgain);
     bool grown = false;
     return admit(grown);
 }
 
 Status RunMembership::agree_on_state(SyncResult &result) {
-    if (needs_.thawing) PCCL_TRY(hooks_.match_parameters(newcomer_ ? joining_claim_.standing : Standing::member));
+    if (needs_.thawing) PCCL_TRY(hooks_->match_parameters(newcomer_ ? joining_claim_.standing : Standing::member));
     if (receives_) {
         const Status outcome = receive_state(result);
         if (outcome.code() != pcclNoSharedStateAvailable || !usable_) return outcome;
@@ -272,7 +272,7 @@ Status RunMembership::agree_on_state(SyncResult &result) {
 /// No member is left that could complete a state that was partly received. A tensor without a copy is reported only when nothing
 /// else is left to restore, because another peer's restored state may overwrite it.
 Status RunMembership::use_own_state() {
-    const Result<bool> undone = hooks_.restore_own_state();
+    const Result<bool> undone = hooks_->restore_own_state();
     if (!undone) return undone.error();
     const std::string torn = *undone ? "" : safeguard_.torn();
     if (torn.empty()) return {};
@@ -311,20 +311,20 @@ Status RunMembership::synchronize(pcclSharedStateSyncStrategy_t strategy, SyncRe
 Status RunMembership::offer(pcclSharedStateSyncStrategy_t strategy, SyncResult &result) {
     api::TrainerSync sync{joining_claim_, {}, {}};
     if (!newcomer_)
-        sync.claim = {Standing::member,       lineage_, hooks_.progress(), former_, false, options_.founder_leads,
-                      hooks_.inner_progress()};
+        sync.claim = {Standing::member,        lineage_, hooks_->progress(), former_, false, options_.founder_leads,
+                      hooks_->inner_progress()};
     sync.claim.mixed = newcomer_ && safeguard_.is_mixed();
-    sync.claim.counts_samples = hooks_.counts_samples();
-    const DirectoryFacts directory = hooks_.directory();
+    sync.claim.counts_samples = hooks_->counts_samples();
+    const DirectoryFacts directory = hooks_->directory();
     sync.claim.saved_data = directory.lineage == lineage().id ? directory.data : 0;
     sync.claim.experiment = directory.experiment;
-    sync.claim.withheld = hooks_.withheld_tensors();
-    auto tensors = state_();
+    sync.claim.withheld = hooks_->withheld_tensors();
+    auto tensors = hooks_->shared_state();
     pcclSharedState_t state{revision_, tensors.size(), tensors.data()};
     pcclSharedStateSyncInfo_t info{};
     safeguard_.expose(newcomer_ && world_ > 1);
     const Status outcome = collectives_.synchronize(state, strategy, info, sync);
-    hooks_.take_shared_state();
+    hooks_->take_shared_state();
     const auto is_outer = [](const pcclTensorInfo_t &tensor) { return std::string_view(tensor.name).starts_with("pccl."); };
     const auto outer = static_cast<std::size_t>(std::ranges::count_if(tensors, is_outer));
     for (const std::size_t index : sync.changed) {
@@ -335,7 +335,7 @@ Status RunMembership::offer(pcclSharedStateSyncStrategy_t strategy, SyncResult &
     result.tx_bytes += info.tx_bytes;
     result.rx_bytes += info.rx_bytes;
     PCCL_TRY(outcome);
-    PCCL_TRY(hooks_.accept_shared_state());
+    PCCL_TRY(hooks_->accept_shared_state());
     if (newcomer_) safeguard_.accept();
     result.received |= info.rx_bytes > 0 || sync.claim.mixed;
     result.synchronized = true;

@@ -73,6 +73,8 @@ public:
     };
 
     virtual ~JoinHooks() = default;
+    /// Describes the present shared state, which is offered and can be overwritten. The program's tensors come last.
+    virtual std::vector<pcclTensorInfo_t> shared_state() = 0;
     virtual Needs needs() const = 0;
     /// All members call it before a synchronization. They thaw the parameters that any of their states contains.
     virtual Status match_parameters(Standing standing) = 0;
@@ -101,13 +103,15 @@ public:
     virtual void on_quorum(bool /*enough*/) {}
 };
 
+/// Returns the number of trainings that this process has finished.
+std::uint64_t finished_trainings();
+
 class RunMembership {
 public:
-    /// Describes the present shared state, which is offered and can be overwritten. The program's tensors come last.
-    using State = std::function<std::vector<pcclTensorInfo_t>()>;
-
     RunMembership(Collectives &collectives, IslandConsensus &consensus, const std::atomic<bool> &interrupted,
-                  RunMembershipOptions options, State state, JoinHooks &hooks, Safeguard &safeguard);
+                  RunMembershipOptions options, Safeguard &safeguard);
+    /// Must be called before any other function. `hooks` must outlive the last call.
+    void attach(JoinHooks &hooks) { hooks_ = &hooks; }
 
     /// Connects if necessary, and awaits a quorum. The safeguard must have begun. Retries for RunMembershipOptions::rejoin. A
     /// state that is not `usable` is never sent to others. If no member has a usable state, this fails with
@@ -220,7 +224,6 @@ private:
     Status check_directory();
     RunNews consult_master(const std::function<void()> &on_contact);
     void note_synchronized(const StateClaim &own, Lineage agreed, bool founded);
-    static std::uint64_t finished_trainings();
     Status agree_on_state(SyncResult &result);
     Status wait_for_absentees(const std::string &why, bool &has_told);
     Status use_own_state();
@@ -232,8 +235,7 @@ private:
     IslandConsensus &consensus_;
     const std::atomic<bool> &interrupted_;
     const RunMembershipOptions options_;
-    const State state_;
-    JoinHooks &hooks_;
+    JoinHooks *hooks_ = nullptr;
     Safeguard &safeguard_;
     JoinHooks::Needs needs_;
     Lineage lineage_;

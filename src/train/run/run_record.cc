@@ -31,7 +31,7 @@ StateClaim members_claim(const RunEntry &run) {
 
 }  // namespace
 
-std::uint64_t RunMembership::finished_trainings() { return trainings_of_process; }
+std::uint64_t finished_trainings() { return trainings_of_process; }
 
 /// A file has no name, so it counts as one of this training.
 void RunMembership::loaded(const RunRecord &record, bool is_named) {
@@ -44,16 +44,19 @@ void RunMembership::loaded(const RunRecord &record, bool is_named) {
 RunRecord RunMembership::record() const {
     if (lineage().id == 0) return {};
     const bool is_own = origin_ == Standing::member && record_.state == RunState::running;
-    return {
-        lineage_.id,   record_.name,      is_own ? hooks_.length() : record_.length, {hooks_.progress(), hooks_.inner_progress()},
-        record_.state, lineage_.rollbacks};
+    return {lineage_.id,
+            record_.name,
+            is_own ? hooks_->length() : record_.length,
+            {hooks_->progress(), hooks_->inner_progress()},
+            record_.state,
+            lineage_.rollbacks};
 }
 
 StateClaim RunMembership::joining_claim() const {
-    const std::uint64_t steps = origin_ == Standing::fresh ? 0 : hooks_.progress();
+    const std::uint64_t steps = origin_ == Standing::fresh ? 0 : hooks_->progress();
     const Standing standing = origin_ != Standing::member ? origin_ : steps != 0 ? Standing::trained : Standing::fresh;
-    return {standing, lineage_,      steps,           former_, false, options_.founder_leads, hooks_.inner_progress(),
-            intent_,  options_.name, hooks_.length(), record()};
+    return {standing,      lineage_,         steps,   former_, false, options_.founder_leads, hooks_->inner_progress(), intent_,
+            options_.name, hooks_->length(), record()};
 }
 
 // ---- Before any state travels
@@ -80,7 +83,7 @@ Status RunMembership::check_run_is_open() {
 }
 
 Status RunMembership::check_directory() {
-    std::optional<bool> is_behind = hooks_.is_behind_directory(!collectives_.news().has_trainers);
+    std::optional<bool> is_behind = hooks_->is_behind_directory(!collectives_.news().has_trainers);
     if (!is_behind) return {};
     PCCL_TRY(consensus_.any(IslandConsensus::Topic::founding, *is_behind));
     if (!*is_behind) return {};
@@ -100,11 +103,11 @@ Status RunMembership::why_not_to_train() {
         if (intent_ == Intent::starts && is_restarted(collectives_.leave_file())) note_run_finished(collectives_.leave_file());
         return run_has_ended("an operator has ended the run while this peer joined");
     }
-    const DirectoryFacts directory = hooks_.directory();
+    const DirectoryFacts directory = hooks_->directory();
     const bool is_same_experiment = directory.experiment != 0 && directory.experiment == last.experiment;
     if (is_same_experiment && !directory.repeats && claim.standing == Standing::fresh && !news.has_trainers &&
         last.rollback != Rollback::allowed && is_finished_for(claim, last.record)) {
-        return run_has_ended(end_text(last.record, hooks_) +
+        return run_has_ended(end_text(last.record, *hooks_) +
                              " with the same command, settings and data (set PCCL_OLD_RUN=ignore to train a second model)");
     }
     const bool is_own = origin_ != Standing::member && is_restarted_in(collectives_.leave_file(), news, options_.name);
@@ -127,8 +130,8 @@ Status RunMembership::why_not_to_train() {
                                   (intent_ == Intent::starts && !is_restarted_after_loop(collectives_.leave_file(), claim.name)));
     if (!has_missed_stop && decide_join(claim, {news.runs, news.has_trainers ? &members : nullptr}) != JoinDecision::ends)
         return {};
-    const std::string end = has_missed_stop ? "the run's programs have ended their loops at " + hooks_.text_of(news.final_step)
-                                            : end_text(entry_for(news.runs, claim).record, hooks_);
+    const std::string end = has_missed_stop ? "the run's programs have ended their loops at " + hooks_->text_of(news.final_step)
+                                            : end_text(entry_for(news.runs, claim).record, *hooks_);
     if (intent_ != Intent::starts) return run_has_ended(end);
     note_run_finished(collectives_.leave_file());
     return run_has_ended(end + ", so this restarted peer has nothing to train. If this is another training, give it a `name`");
@@ -178,7 +181,7 @@ Status RunMembership::report_final_state() {
     std::uint64_t rollbacks = reported_rollbacks_;
     PCCL_TRY(consensus_.largest(IslandConsensus::Topic::founding, rollbacks));
     reported_rollbacks_ = static_cast<std::uint32_t>(rollbacks);
-    return rollbacks != 0 ? Status{} : run_has_ended(end_text(joining_claim_.record, hooks_));
+    return rollbacks != 0 ? Status{} : run_has_ended(end_text(joining_claim_.record, *hooks_));
 }
 
 // ---- After the loop
@@ -237,37 +240,37 @@ Status RunMembership::check_may_step() {
 
 void RunMembership::note_synchronized(const StateClaim &own, Lineage agreed, bool founded) {
     note_joined(collectives_.leave_file(), agreed.id, options_.name);
-    record_ = {.name = options_.name, .length = hooks_.length(), .state = RunState::running};
+    record_ = {.name = options_.name, .length = hooks_->length(), .state = RunState::running};
     absent_step_ = reported_rollbacks_ = 0;
     const RunNews news = std::exchange(news_at_join_, {});
     if (!founded || origin_ == Standing::member) return;
     if (agreed.id == own.lineage.id && is_rolled_back(agreed, news.runs)) {
         pcclLogWarning(
             ("an operator has rolled the run back, and this program continues from a checkpoint from before that, at " +
-             hooks_.text_of(hooks_.inner_progress()) +
+             hooks_->text_of(hooks_->inner_progress()) +
              ". A peer with a state from after the roll-back will replace it. Start such a peer first")
                 .c_str());
     } else if (agreed.id == own.lineage.id) {
         if (agreed.rollbacks != own.lineage.rollbacks) return;
         const RunEntry run = entry_for(news.runs, own);
         if (run.rollback == Rollback::allowed || !is_finished_for(own, run.record)) return;
-        if (hooks_.inner_progress() >= (own.length != 0 ? own.length : run.record.furthest.inner)) return;
-        pcclLogWarning((end_text(run.record, hooks_) + ", and this program trains it again from " +
-                        hooks_.text_of(hooks_.inner_progress()) +
+        if (hooks_->inner_progress() >= (own.length != 0 ? own.length : run.record.furthest.inner)) return;
+        pcclLogWarning((end_text(run.record, *hooks_) + ", and this program trains it again from " +
+                        hooks_->text_of(hooks_->inner_progress()) +
                         ". It will end with another model. To keep the final one, end this program before it saves")
                            .c_str());
     } else if (has_ended_within(news, collectives_.clock().now() - joins_since_) && !has_waited_ && options_.min_peers == 1) {
         pcclLogWarning("the run has finished while this peer waited for its admission, so this peer begins another one. Set "
                        "`min_peers` to make peers begin together");
-    } else if (intent_ == Intent::resumes && news.over_ms != 0 && !news.runs.empty() && hooks_.inner_progress() == 0 &&
+    } else if (intent_ == Intent::resumes && news.over_ms != 0 && !news.runs.empty() && hooks_->inner_progress() == 0 &&
                is_finished_for(own, news.runs.back().record)) {
-        pcclLogWarning((end_text(news.runs.back().record, hooks_) +
+        pcclLogWarning((end_text(news.runs.back().record, *hooks_) +
                         ", and this peer begins another one, because its `checkpoint_dir` is "
                         "empty. If that is intended, give each run a `name`")
                            .c_str());
     }
     for (const RunEntry &run : news.runs) {
-        if (hooks_.inner_progress() == 0 && run.record.name == options_.name && run.record.furthest.inner != 0)
+        if (hooks_->inner_progress() == 0 && run.record.name == options_.name && run.record.furthest.inner != 0)
             absent_step_ = run.record.furthest.inner;
     }
 }
@@ -276,8 +279,8 @@ void RunMembership::report_progress(bool at_once) {
     const Clock::Time now = collectives_.clock().now();
     if (!at_once && now < next_report_) return;
     next_report_ = now + kReportEvery;
-    record_.length = std::max(record_.length, hooks_.length());  // a program that lowers it stops early
-    collectives_.reached({hooks_.progress(), hooks_.inner_progress()}, hooks_.length());
+    record_.length = std::max(record_.length, hooks_->length());  // a program that lowers it stops early
+    collectives_.reached({hooks_->progress(), hooks_->inner_progress()}, hooks_->length());
 }
 
 void RunMembership::note_finished(LoopEnd how, RunState state, bool is_unsaved) {
@@ -287,9 +290,9 @@ void RunMembership::note_finished(LoopEnd how, RunState state, bool is_unsaved) 
     note_end_of_loop(collectives_.leave_file(), options_.name);
     report_end(how, is_unsaved && state == RunState::finished);
     if (!std::exchange(has_finished_, true)) ++trainings_of_process;
-    if (const std::uint64_t step = std::exchange(absent_step_, 0); step != 0 && hooks_.inner_progress() == 0) {
+    if (const std::uint64_t step = std::exchange(absent_step_, 0); step != 0 && hooks_->inner_progress() == 0) {
         pcclLogWarning(("this peer ends with an untrained model: no member had the state of the last run, which has reached " +
-                        hooks_.text_of(step) + ". Read that run's checkpoint, or join while it has members")
+                        hooks_->text_of(step) + ". Read that run's checkpoint, or join while it has members")
                            .c_str());
     }
 }

@@ -11,7 +11,7 @@
 #include <string>
 #include <vector>
 
-#include "train/method.h"
+#include "train/settings/method_table.h"
 
 namespace pccl::train {
 

@@ -6,7 +6,7 @@
 
 #include "sim/trainers/fetch.h"
 #include "sim/trainers/fixture.h"
-#include "train/trainer.h"
+#include "train/trainer/trainer.h"
 
 namespace pccl::sim::any_fleet {
 namespace {

@@ -10,7 +10,7 @@
 #include "sim/trainers/fetch.h"
 #include "sim/trainers/fixture.h"
 #include "train/schedule/planner.h"
-#include "train/trainer.h"
+#include "train/trainer/trainer.h"
 
 namespace pccl::sim::catch_up {
 namespace {

@@ -8,7 +8,7 @@
 #include "sim/trainers/fixture.h"
 #include "sim/trainers/meeting.h"
 #include "sim/trainers/progress.h"
-#include "train/trainer.h"
+#include "train/trainer/trainer.h"
 
 namespace pccl::sim::epochs {
 
@@ -85,10 +85,11 @@ struct Program {
         process->leave();
     }
     bool train_batch(std::uint64_t epoch) {
-        train::Trainer::Places places;
+        train::Places places;
         // The Python package first asks without a wait.
-        if (machine.gap != Duration{} && trains()) call([&] { return trainer->take_samples(epoch, machine.batch, places); });
-        if (places.empty()) call([&] { return trainer->next_samples(epoch, machine.batch, places); });
+        if (machine.gap != Duration{} && trains())
+            call([&] { return trainer->sampling().take_samples(epoch, machine.batch, places); });
+        if (places.empty()) call([&] { return trainer->sampling().next_samples(epoch, machine.batch, places); });
         if (!trains() || places.empty()) return false;
         if (open_batches++ == 0) planned = status.accumulation;
         EXPECT_EQ(status.accumulation, planned) << "the accumulation has changed within a step";
@@ -119,8 +120,8 @@ struct Program {
     }
     bool ends_step(std::uint64_t epoch) {
         if (machine.division != Machine::Division::followed) return batches % machine.accumulates == 0;
-        train::Trainer::Places upcoming;
-        call([&] { return trainer->upcoming_samples(epoch, 1, upcoming); });
+        train::Places upcoming;
+        call([&] { return trainer->sampling().upcoming_samples(epoch, 1, upcoming); });
         return open_batches == planned || upcoming.empty();
     }
     bool trains() const { return outcome && !process->dead() && (events & PCCL_TRAINER_LEFT) == 0; }

@@ -8,8 +8,8 @@
 
 #include "sim/data_plane.h"
 #include "sim/trainers/simulation.h"
-#include "train/bytes.h"
 #include "train/catch_up/catch_up_notes.h"
+#include "train/simd/bytes.h"
 #include "wire/fetch_calls.h"
 
 namespace pccl::sim {

@@ -10,7 +10,7 @@
 
 #include "../../suite/brief.h"
 #include "sim/trainers/simulation.h"
-#include "train/config.h"
+#include "train/settings/config.h"
 
 namespace pccl::sim {
 

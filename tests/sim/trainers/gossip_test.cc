@@ -1,7 +1,7 @@
 // Gossip and push-sum over simulated peers. At any moment of a run, a peer is killed, joins or leaves, a link breaks, or the
 // master is restarted. The tests check that only inner steps change the sums of push-sum, that gossip mixes received models by
 // its definition, that no peer waits for a lost peer, and that all survivors continue.
-#include "train/gossip/gossip_trainer.h"
+#include "train/methods/gossip/gossip_method.h"
 
 #include <algorithm>
 #include <array>
@@ -13,14 +13,15 @@
 
 #include "sim/trainers/fixture.h"
 #include "sim/trainers/simulation.h"
-#include "train/gossip/variance.h"
+#include "train/methods/gossip/variance.h"
+#include "train/trainer/trainer.h"
 #include "unit/train_local_training.h"
 
 namespace pccl::sim {
 namespace {
 
 using std::chrono::milliseconds;
-using train::GossipTrainer;
+using train::GossipMethod;
 using train::Log;
 using train::Trainer;
 using train::Values;
@@ -58,7 +59,7 @@ struct Sums {
         for (std::size_t i = 0; i < kProbes.size(); ++i)
             x[i] += sign * static_cast<double>(values[kProbes[i]]);
     }
-    void add(double sign, const GossipTrainer &trainer) { add(sign, trainer.weight(), trainer.numerator()); }
+    void add(double sign, const GossipMethod &trainer) { add(sign, trainer.weight(), trainer.numerator()); }
     double distance(const Sums &other) const {
         double most = std::abs(w - other.w);
         for (std::size_t i = 0; i < x.size(); ++i)
@@ -69,7 +70,7 @@ struct Sums {
 
 struct Run {
     std::map<int, Log> logs;
-    std::map<int, const GossipTrainer *> members;        ///< peers that hold a share of the sums
+    std::map<int, const GossipMethod *> members;         ///< peers that hold a share of the sums
     std::set<int> finishing;                             ///< members that hand over their share
     std::map<int, std::set<std::uint64_t>> generations;  ///< generations in which a peer has pushed
     Sums brought;    ///< added by newcomers and inner steps, less the shares of peers that left
@@ -161,7 +162,7 @@ public:
         if (log_.outcome && !process.dead()) log_.outcome = trainer->finish();
         log_.status = trainer->status();
         log_.final = w_;
-        run_.left_with[id_] = static_cast<const GossipTrainer &>(*trainer).weight();
+        run_.left_with[id_] = static_cast<const GossipMethod &>(trainer->method()).weight();
         run_.goes(id_);
         trainer.reset();
         process.leave();
@@ -173,13 +174,13 @@ private:
     void comes(const Trainer &trainer, PeerId id) {
         run_.ids[id_] = id;
         run_.brought.add(1.0, 1.0, w_);
-        run_.members[id_] = static_cast<const GossipTrainer *>(&trainer);
+        run_.members[id_] = static_cast<const GossipMethod *>(&trainer.method());
     }
 
     void step(TrainerSimulation &simulation, Trainer &trainer) {
         const Values before = w_;
         train::descend(w_, id_, 0);
-        const double counted = std::min(1.0, 2.0 * static_cast<const GossipTrainer &>(trainer).weight());
+        const double counted = std::min(1.0, 2.0 * static_cast<const GossipMethod &>(trainer.method()).weight());
         std::vector<double> change(kElements);
         for (std::size_t i = 0; i < kElements; ++i)
             change[i] = counted * static_cast<double>(before[i] - w_[i]);
@@ -196,12 +197,12 @@ private:
             run_.largest = std::max(run_.largest, std::abs(x));
         }
         if (pushes_sums())
-            check_quotient(static_cast<const GossipTrainer &>(trainer));
+            check_quotient(static_cast<const GossipMethod &>(trainer.method()));
         else
             check_mix(own, status);
     }
 
-    void check_quotient(const GossipTrainer &trainer) {
+    void check_quotient(const GossipMethod &trainer) {
         for (std::size_t i = 0; i < kElements; ++i)
             run_.require(std::abs(static_cast<double>(w_[i]) - trainer.numerator()[i] / trainer.weight()) < 1e-5,
                          name_ + " has a model that is not x / w");

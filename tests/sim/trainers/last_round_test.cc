@@ -7,7 +7,7 @@
 
 #include "sim/trainers/fixture.h"
 #include "sim/trainers/simulation.h"
-#include "train/trainer.h"
+#include "train/trainer/trainer.h"
 
 namespace pccl::sim::last_round {
 namespace {

@@ -11,7 +11,7 @@
 #include "sim/trainers/meeting.h"
 #include "sim/trainers/quantized_sum.h"
 #include "sim/trainers/step_ledger.h"
-#include "train/trainer.h"
+#include "train/trainer/trainer.h"
 
 namespace pccl::sim::ledger {
 namespace {

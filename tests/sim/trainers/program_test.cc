@@ -7,7 +7,7 @@
 #include <gtest/gtest.h>
 
 #include "sim/trainers/fixture.h"
-#include "train/trainer.h"
+#include "train/trainer/trainer.h"
 
 namespace pccl::sim::programs {
 namespace {

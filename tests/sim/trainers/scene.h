@@ -10,7 +10,7 @@
 
 #include "sim/trainers/fixture.h"
 #include "sim/trainers/rules.h"
-#include "train/trainer.h"
+#include "train/trainer/trainer.h"
 
 namespace pccl::sim::lineage {
 

@@ -7,10 +7,10 @@
 
 #include <gtest/gtest.h>
 
-#include "train/config.h"
-#include "train/outer/drive.h"
+#include "train/methods/outer/drive.h"
 #include "train/schedule/adaptive_schedule.h"
 #include "train/schedule/fixed_schedule.h"
+#include "train/settings/config.h"
 
 namespace pccl::train::transcripts {
 namespace {
