@@ -14,6 +14,7 @@
 #include "runtime.h"
 #include "system/process.h"
 #include "tls/keys.h"
+#include "train/settings/method_table.h"
 #include "trainer.h"
 #include "view.h"
 
@@ -139,16 +140,8 @@ nb::dict constants() {
     PCCL_PYTHON_VALUE(pcclGraphRandomRegular);
     PCCL_PYTHON_VALUE(pcclGraphExponential);
     PCCL_PYTHON_VALUE(pcclGraphBarabasiAlbert);
-    PCCL_PYTHON_VALUE(pcclMethodLocal);
-    PCCL_PYTHON_VALUE(pcclMethodDiLoCo);
-    PCCL_PYTHON_VALUE(pcclMethodAsyncDiLoCo);
-    PCCL_PYTHON_VALUE(pcclMethodEagerDiLoCo);
-    PCCL_PYTHON_VALUE(pcclMethodStreamingDiLoCo);
-    PCCL_PYTHON_VALUE(pcclMethodCO2);
-    PCCL_PYTHON_VALUE(pcclMethodGossip);
-    PCCL_PYTHON_VALUE(pcclMethodPushSum);
-    PCCL_PYTHON_VALUE(pcclMethodSparse);
-    PCCL_PYTHON_VALUE(pcclMethodAutoDiLoCo);
+    for (const pccl::train::MethodTraits &row : pccl::train::all_methods())
+        all[row.symbol] = static_cast<int>(row.method);
     PCCL_PYTHON_VALUE(pcclSparseFloat);
     PCCL_PYTHON_VALUE(pcclSparseFloat16);
     PCCL_PYTHON_VALUE(pcclSparse4Bits);

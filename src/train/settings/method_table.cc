@@ -172,15 +172,21 @@ Status check_adaptive(const pcclTrainerConfig_t &c) {
 
 // The rows, in the order of pcclMethod_t.
 constexpr std::array kMethods = {
-    MethodTraits{.method = pcclMethodLocal, .name = "local", .exchange = ModelExchange::none},
-    MethodTraits{.method = pcclMethodDiLoCo, .name = "DiLoCo", .can_shard = true, .stability = synchronous_stability},
+    MethodTraits{.method = pcclMethodLocal, .symbol = "pcclMethodLocal", .name = "local", .exchange = ModelExchange::none},
+    MethodTraits{.method = pcclMethodDiLoCo,
+                 .symbol = "pcclMethodDiLoCo",
+                 .name = "DiLoCo",
+                 .can_shard = true,
+                 .stability = synchronous_stability},
     MethodTraits{.method = pcclMethodAsyncDiLoCo,
+                 .symbol = "pcclMethodAsyncDiLoCo",
                  .name = "async DiLoCo",
                  .schedule = Schedule::delayed,
                  .can_shard = true,
                  .set_defaults = use_plain_sgd,
                  .stability = delayed_stability},
     MethodTraits{.method = pcclMethodEagerDiLoCo,
+                 .symbol = "pcclMethodEagerDiLoCo",
                  .name = "eager DiLoCo",
                  .schedule = Schedule::delayed,
                  .merge = Merge::overlay,
@@ -188,6 +194,7 @@ constexpr std::array kMethods = {
                  .check = check_eager,
                  .stability = eager_stability},
     MethodTraits{.method = pcclMethodStreamingDiLoCo,
+                 .symbol = "pcclMethodStreamingDiLoCo",
                  .name = "streaming DiLoCo",
                  .schedule = Schedule::overlapped,
                  .merge = Merge::mix,
@@ -195,6 +202,7 @@ constexpr std::array kMethods = {
                  .check = check_streaming,
                  .describe = describe_streaming},
     MethodTraits{.method = pcclMethodCO2,
+                 .symbol = "pcclMethodCO2",
                  .name = "CO2",
                  .schedule = Schedule::delayed,
                  .outer_step = OuterStep::penalized,
@@ -204,24 +212,28 @@ constexpr std::array kMethods = {
                  .describe = describe_co2,
                  .stability = co2_stability},
     MethodTraits{.method = pcclMethodGossip,
+                 .symbol = "pcclMethodGossip",
                  .name = "gossip",
                  .exchange = ModelExchange::models,
                  .set_defaults = set_gossip_defaults,
                  .check = check_gossip,
                  .describe = describe_gossip},
     MethodTraits{.method = pcclMethodPushSum,
+                 .symbol = "pcclMethodPushSum",
                  .name = "push-sum",
                  .exchange = ModelExchange::sums,
                  .set_defaults = set_push_sum_defaults,
                  .check = check_push_sum,
                  .describe = describe_push_sum},
     MethodTraits{.method = pcclMethodSparse,
+                 .symbol = "pcclMethodSparse",
                  .name = "sparse",
                  .sends = Sends::largest,
                  .set_defaults = set_sparse_defaults,
                  .check = check_sparse,
                  .describe = describe_sparse},
     MethodTraits{.method = pcclMethodAutoDiLoCo,
+                 .symbol = "pcclMethodAutoDiLoCo",
                  .name = "AutoDiLoCo",
                  .schedule = Schedule::adaptive,
                  .merge = Merge::carry,
@@ -252,6 +264,8 @@ constexpr std::array kAutomaticMethods = [] {
 }();
 
 }  // namespace
+
+std::span<const MethodTraits> all_methods() { return kMethods; }
 
 const MethodTraits *find_method(const pcclMethod_t &method) {
     return is_within(method, static_cast<int>(kMethods.size())) ? &kMethods[static_cast<std::size_t>(raw_number(method))]

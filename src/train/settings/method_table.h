@@ -6,6 +6,7 @@
 #pragma once
 
 #include <cstdint>
+#include <span>
 #include <string>
 
 #include <pccl/train.h>
@@ -65,7 +66,8 @@ struct StabilityModel {
 
 struct MethodTraits {
     pcclMethod_t method;
-    const char *name;  ///< used in descriptions, which must be equal at all peers, and in warnings
+    const char *symbol;  ///< the name of `method` in pccl/train.h
+    const char *name;    ///< used in descriptions, which must be equal at all peers, and in warnings
     ModelExchange exchange = ModelExchange::averages;
     Schedule schedule = Schedule::synchronous;
     OuterStep outer_step = OuterStep::plain;
@@ -89,6 +91,9 @@ struct MethodTraits {
     bool is_delayed() const { return schedule == Schedule::delayed; }
     bool is_overlapped() const { return schedule == Schedule::overlapped; }
 };
+
+/// Returns all rows, in the order of pcclMethod_t.
+std::span<const MethodTraits> all_methods();
 
 /// The row of a method; NULL if it does not exist. `method` may hold any number.
 const MethodTraits *find_method(const pcclMethod_t &method);
