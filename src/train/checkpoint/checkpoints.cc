@@ -7,6 +7,7 @@
 #include <pccl/extend.h>
 #include <xxhash.h>
 
+#include "base/arguments.h"
 #include "device/copy.h"
 #include "system/paths.h"
 #include "train/compute/arithmetic.h"

@@ -10,10 +10,10 @@
 
 #include <pccl/pccl.h>
 
+#include "api/trainer_calls.h"
 #include "base/result.h"
 #include "train/core/participation.h"
 #include "train/program/program.h"
-#include "wire/fetch_calls.h"
 
 namespace pccl::train {
 

@@ -7,6 +7,7 @@
 #include <cstdint>
 #include <optional>
 
+#include "base/lineage.h"
 #include "train/average/contribution_summary.h"
 
 namespace pccl::train {

@@ -5,6 +5,7 @@
 
 #include <pccl/extend.h>
 
+#include "base/arguments.h"
 #include "train/program/introductions.h"
 
 namespace pccl::train {

@@ -85,7 +85,7 @@ Status SharedState::guard_state() {
 Status SharedState::join_guarded(SyncResult &result, bool usable) {
     const StateClaim own = run_.joining_claim();
     PCCL_TRY(guard_state());
-    const Status outcome = run_.join(result, usable);
+    Status outcome = run_.join(result, usable);
     const Result<bool> restored = outcome ? false : restore_own_state();
     safeguard_.end();
     if (!restored) return restored.error();
