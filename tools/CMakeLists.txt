@@ -1,18 +1,11 @@
 # Programs for users: pccl-master, the membership service, and pccl-perf, the measurement. Both use the public API.
 if(NOT PCCL_PORT_DEPS)
   find_package(CLI11 REQUIRED)
-  find_package(PkgConfig REQUIRED)
-  pkg_check_modules(HTTPLIB IMPORTED_TARGET GLOBAL cpp-httplib)
-  if(NOT HTTPLIB_FOUND)  # outside Debian, it is one header
-    find_path(HTTPLIB_INCLUDE httplib.h REQUIRED)
-    add_library(PkgConfig::HTTPLIB INTERFACE IMPORTED GLOBAL)
-    target_include_directories(PkgConfig::HTTPLIB INTERFACE ${HTTPLIB_INCLUDE})
-    target_compile_definitions(PkgConfig::HTTPLIB INTERFACE CPPHTTPLIB_OPENSSL_SUPPORT)
-  endif()
   find_package(nlohmann_json REQUIRED)
   set(CURSES_NEED_WIDE TRUE)
   find_package(Curses REQUIRED)
 endif()
+include(${CMAKE_CURRENT_SOURCE_DIR}/status/service.cmake)
 find_package(Threads REQUIRED)
 link_libraries(Threads::Threads)  # before glibc 2.34, as in the wheels, the C library does not have them
 
@@ -29,16 +22,11 @@ endfunction()
 add_subdirectory(common)
 add_subdirectory(ha)
 
-# The page is compiled into the program.
-file(READ ${PCCL_PAGE} PAGE)
-file(CONFIGURE OUTPUT ${CMAKE_CURRENT_BINARY_DIR}/status/page.h @ONLY
-     CONTENT "// Made from tools/status/page.html.\n#pragma GCC system_header  // for the length of the text\nconst char *const kPage = R\"page(@PAGE@)page\";\n")
-
 # The library exports only pccl*. The other objects that the program needs are linked in again.
-add_executable(pccl-master master.cc master_tokens.cc status/service.cc ${PROJECT_SOURCE_DIR}/src/api/listen_address.cc
+add_executable(pccl-master master.cc master_tokens.cc ${PROJECT_SOURCE_DIR}/src/api/listen_address.cc
                ${PROJECT_SOURCE_DIR}/src/master/tokens.cc ${PCCL_MANIFEST})
-target_link_libraries(pccl-master PRIVATE pccl_ha PkgConfig::SQLITE3 CLI11::CLI11)
-target_include_directories(pccl-master PRIVATE ${CMAKE_CURRENT_SOURCE_DIR} ${CMAKE_CURRENT_BINARY_DIR})
+target_link_libraries(pccl-master PRIVATE pccl_status_service pccl_ha PkgConfig::SQLITE3 CLI11::CLI11)
+target_include_directories(pccl-master PRIVATE ${CMAKE_CURRENT_SOURCE_DIR})
 install(TARGETS pccl-master RUNTIME DESTINATION ${CMAKE_INSTALL_BINDIR})
 # One program with four names: three views, and changes to the run.
 add_executable(pccl-status status/main.cc status/order.cc status/view.cc ${PCCL_MANIFEST})

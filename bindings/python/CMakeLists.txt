@@ -34,10 +34,11 @@ if(NOT nanobind_FOUND)
   message(FATAL_ERROR "The Python package needs the CPython that pyproject.toml requires, with its headers, and nanobind")
 endif()
 
+include(../../tools/status/service.cmake)
 file(GLOB sources CONFIGURE_DEPENDS src/*.cc)
 nanobind_add_module(_pccl STABLE_ABI NB_STATIC NB_SUPPRESS_WARNINGS NOMINSIZE ${sources})
 pccl_compile_together(_pccl "src/trainer*.cc")
-target_link_libraries(_pccl PRIVATE pccl_options pccl::pccl_static)
+target_link_libraries(_pccl PRIVATE pccl_options pccl_status_service pccl::pccl_static)
 target_include_directories(_pccl PRIVATE ${CMAKE_CURRENT_SOURCE_DIR}/../../src)  # base/threads.h
 set(package ${PROJECT_BINARY_DIR}/python/pccl)
 set(exports ${CMAKE_CURRENT_SOURCE_DIR}/src/module.map)
@@ -67,9 +68,6 @@ if(TARGET pccl_cuda)  # the library looks for it in its own folder
                      COMMAND ${CMAKE_COMMAND} -E create_symlink $<TARGET_FILE:pccl_cuda> ${package}/libpccl_cuda.so)
   set(for_gpus ${package}/libpccl_cuda.so)
 endif()
-set(page ${PCCL_PAGE})
-add_custom_command(OUTPUT ${package}/status.html DEPENDS ${page} COMMAND ${CMAKE_COMMAND} -E copy ${page} ${package}/status.html)
-list(APPEND copies ${package}/status.html)
 
 # The master that the backend of torch.distributed starts (pccl/_group_masters.py). It finds the library in the package, so the
 # package can be moved.
@@ -95,7 +93,6 @@ if(TARGET pccl-programs)
   get_target_property(programs pccl-programs MANUALLY_ADDED_DEPENDENCIES)
   install(TARGETS ${programs} RUNTIME DESTINATION pccl/bin COMPONENT python EXCLUDE_FROM_ALL)
 endif()
-install(FILES ${page} DESTINATION pccl RENAME status.html COMPONENT python EXCLUDE_FROM_ALL)
 foreach(file ${files})
   get_filename_component(folder pccl/${file} DIRECTORY)
   install(FILES pccl/${file} DESTINATION ${folder} COMPONENT python EXCLUDE_FROM_ALL)

@@ -2,6 +2,7 @@
 file(GLOB python_record ${PCCL_PORT_DEPS}/conda/conda-meta/python-3.*.json)
 string(REGEX REPLACE ".*/python-3[.]([0-9]+)[.][^/]*$" "\\1" python_minor "${python_record}")
 file(GLOB nanobind ${PCCL_PORT_DEPS}/venv/lib/*/site-packages/nanobind)
+include(${PROJECT_SOURCE_DIR}/tools/status/service.cmake)
 file(GLOB sources CONFIGURE_DEPENDS src/*.cc)
 set(package ${PROJECT_BINARY_DIR}/python/pccl)
 add_library(_pccl SHARED ${sources})
@@ -12,7 +13,7 @@ set_source_files_properties(${nanobind}/src/nb_combined.cpp PROPERTIES COMPILE_O
 target_include_directories(_pccl PRIVATE ${PROJECT_SOURCE_DIR}/src)
 target_include_directories(_pccl SYSTEM PRIVATE ${nanobind}/include ${nanobind}/ext/robin_map/include
                            ${PCCL_PORT_DEPS}/conda/include ${PCCL_PORT_DEPS}/conda/include/python3.${python_minor})
-target_link_libraries(_pccl PRIVATE pccl_options pccl::pccl_static)
+target_link_libraries(_pccl PRIVATE pccl_options pccl_status_service pccl::pccl_static)
 set_target_properties(_pccl PROPERTIES PREFIX "" SUFFIX .so LIBRARY_OUTPUT_DIRECTORY ${package} RUNTIME_OUTPUT_DIRECTORY ${package})
 target_compile_definitions(_pccl PRIVATE Py_LIMITED_API=0x030C0000)  # With the stable ABI, the module serves later versions too.
 if(WIN32)
@@ -23,8 +24,10 @@ else()
   target_link_options(_pccl PRIVATE "SHELL:-undefined dynamic_lookup")
 endif()
 add_custom_target(pccl-python ALL DEPENDS _pccl
-                  COMMAND ${CMAKE_COMMAND} -E copy_directory ${CMAKE_CURRENT_SOURCE_DIR}/pccl ${package}
-                  COMMAND ${CMAKE_COMMAND} -E copy ${PCCL_PAGE} ${PCCL_PORT_LIBRARIES} ${package})
+                  COMMAND ${CMAKE_COMMAND} -E copy_directory ${CMAKE_CURRENT_SOURCE_DIR}/pccl ${package})
+if(PCCL_PORT_LIBRARIES)
+  add_custom_command(TARGET pccl-python POST_BUILD COMMAND ${CMAKE_COMMAND} -E copy ${PCCL_PORT_LIBRARIES} ${package})
+endif()
 if(WIN32)
   install(DIRECTORY ${package} DESTINATION python PATTERN __pycache__ EXCLUDE)
 else()

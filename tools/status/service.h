@@ -1,4 +1,5 @@
-// The status page of pccl-master, and the same facts for programs: HTTP in threads of its own.
+// Serves the status page of pccl-master and of a master in a Python program, and the same facts for programs. It speaks HTTP in
+// threads of its own.
 //
 // * GET /: the page, one file that loads nothing from elsewhere
 // * GET /api/v1/status, /api/v1/events?after=N, /api/v1/samples: JSON. /api/v1/stream sends the status each second

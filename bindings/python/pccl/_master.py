@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import time
-import weakref
 from types import TracebackType
 from typing import Any, cast
 
@@ -13,7 +12,6 @@ from . import _pccl, _serving
 from ._arguments import OfThisProcess, flag, integer, number, optional_path, optional_text, parse_enum, seconds, text
 from ._enums import RunAction, StatusPart
 from ._errors import PCCLError
-from ._status_page import StatusPage
 
 _POLL = 0.02
 
@@ -120,15 +118,13 @@ class MasterNode(OfThisProcess):
                 raise
             remedy = "A master of this process serves on this port. Close it, or make it with daemon=True, so that it ends with its last reference"
             raise PCCLError(error.result, error.func_name, f"{error.message}. {remedy}") from None
-        self._page: StatusPage | None = None
+        self._url = ""
         if http is not None:
             try:
-                self._page = StatusPage(self._master, text(http, "http"))
+                self._url = self._master.serve_status(text(http, "http"))
             except BaseException:
                 self._master.close()
                 raise
-            if self.daemon:  # the page would keep the master
-                weakref.finalize(self, self._page.close)
 
     def run(self) -> None:
         """Starts serving and returns. Raises PCCLError: INVALID_USAGE if it has been started before."""
@@ -159,7 +155,7 @@ class MasterNode(OfThisProcess):
     @property
     def url(self) -> str:
         """The address of the status page; "" without `http`."""
-        return self._page.url if self._page else ""
+        return self._url
 
     @property
     def join_string(self) -> str:
@@ -187,7 +183,7 @@ class MasterNode(OfThisProcess):
         """Changes the run: `master.command("drain", 3)` asks peer 3 to leave. `RunAction` lists the actions and their values.
 
         Raises PCCLError: INVALID_ARGUMENT if there is no such peer."""
-        self._master.command(parse_enum(RunAction, action, "action"), integer(value, "value"), None)
+        self._master.command(parse_enum(RunAction, action, "action"), integer(value, "value"))
 
     def reload_certificates(self) -> None:
         """Reads the files of your own PKI again. New connections use them; an error is logged, and the old ones stay in use."""
@@ -196,9 +192,7 @@ class MasterNode(OfThisProcess):
     def close(self) -> None:
         """Ends the master, waits until it has ended, and frees its port."""
         _serving.release(self._master)
-        if self._page:
-            self._page.close()
-            self._page = None
+        self._url = ""
         self._master.close()
 
     def __enter__(self) -> MasterNode:

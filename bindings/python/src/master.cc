@@ -10,6 +10,7 @@
 #include <mutex>
 
 #include "base/threads.h"
+#include "status/service.h"
 
 namespace pccl_python {
 
@@ -139,6 +140,18 @@ std::string read_status(const std::optional<std::string> &address, const std::op
     return text;
 }
 
+/// The page has no token, so it must not be reachable from other machines.
+pccl::SocketAddress loopback_address(const std::string &address) {
+    const auto parts = pccl::parse_host_port(address);
+    if (parts && address.ends_with(":" + std::to_string(parts->port))) {
+        const auto ip = pccl::parse_ip(parts->host == "localhost" ? "127.0.0.1" : parts->host);
+        if (ip && ip->loopback()) return {*ip, parts->port};
+    }
+    throw nb::value_error(("invalid argument: http is '" + address +
+                           "'. Pass an address of this machine, such as '127.0.0.1:48180'; port 0 takes any free port")
+                              .c_str());
+}
+
 }  // namespace
 
 std::string Master::status(int part, std::uint64_t after) {
@@ -150,12 +163,24 @@ std::string Master::status(int part, std::uint64_t after) {
     return text;
 }
 
-void Master::command(int action, std::uint64_t value, const std::optional<std::string> &token) {
+void Master::command(int action, std::uint64_t value) {
     check_usable("pcclMasterCommandRun");
     const Use use(*this);
-    check_without_gil("pcclMasterCommandRun", [&] {
-        return pcclMasterCommandRun(master_, token ? token->c_str() : nullptr, static_cast<pcclRunAction_t>(action), value);
-    });
+    check_without_gil("pcclMasterCommandRun",
+                      [&] { return pcclMasterCommandRun(master_, nullptr, static_cast<pcclRunAction_t>(action), value); });
+}
+
+std::string Master::serve_status(const std::string &address) {
+    check_usable("serve_status");
+    const pccl::tools::StatusOptions options{loopback_address(address), "", "", ""};
+    std::optional<pccl::Result<std::unique_ptr<pccl::tools::StatusService>>> started;
+    pccl::sys::without_signals([&] { started = pccl::tools::StatusService::start(master_, options); });
+    if (!*started) {
+        PyErr_SetString(PyExc_OSError, started->error().what.c_str());
+        throw nb::python_error();
+    }
+    status_service_ = (**started).release();
+    return status_service_->url();
 }
 
 void Master::reload_certificates() {
@@ -171,6 +196,7 @@ int Master::port() const {
 }
 
 void Master::release() {
+    delete status_service_;
     if (watcher_) {
         (void)pcclInterruptMaster(master_);
         watcher_->join();
@@ -240,7 +266,8 @@ void bind_master(nb::module_ &module) {
         .def_prop_ro("port", &Master::port)
         .def_prop_ro("join_string", &Master::join_string)
         .def("status", &Master::status, nb::arg("part"), nb::arg("after"))
-        .def("command", &Master::command, nb::arg("action"), nb::arg("value"), nb::arg("token").none())
+        .def("command", &Master::command, nb::arg("action"), nb::arg("value"))
+        .def("serve_status", &Master::serve_status, nb::arg("address"))
         .def("reload_certificates", &Master::reload_certificates);
     module.def("report_event", &report_event, nb::arg("address").none(), nb::arg("token_file").none(), nb::arg("text"));
     module.def("command_run", &command_run, nb::arg("address").none(), nb::arg("token_file").none(), nb::arg("action"),

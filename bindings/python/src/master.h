@@ -3,11 +3,14 @@
 
 #include <atomic>
 #include <cstdint>
-#include <optional>
 #include <string>
 #include <thread>
 
 #include "runtime.h"
+
+namespace pccl::tools {
+class StatusService;
+}
 
 namespace pccl_python {
 
@@ -23,8 +26,10 @@ public:
     int port() const;
     std::string join_string() const;
     std::string status(int part, std::uint64_t after);
-    /// `token`: see pcclMasterCommandRun.
-    void command(int action, std::uint64_t value, const std::optional<std::string> &token);
+    void command(int action, std::uint64_t value);
+    /// Serves the status page at this address of the loopback interface until the master is closed, and returns its URL. The
+    /// caller must call it at most once.
+    std::string serve_status(const std::string &address);
     void reload_certificates();
 
 private:
@@ -34,6 +39,8 @@ private:
 
     pcclMasterInstance_t *master_ = nullptr;
     std::thread *watcher_ = nullptr;  ///< waits for the master's end. Not ended in a fork, which has no such thread
+    /// Only release() deletes the service, because a fork lacks the threads that its destructor waits for.
+    pccl::tools::StatusService *status_service_ = nullptr;
     std::atomic<bool> ended_{false};
 };
 

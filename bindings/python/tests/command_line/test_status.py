@@ -96,8 +96,22 @@ def test_master_serves_the_page():
         assert "pccl_members 0" in get("metrics") and "idle" in get("healthz")
         with pytest.raises(urllib.error.HTTPError, match="403"):
             get("api/v1/status", Host="evil.example")
-    with pytest.raises(ValueError, match="http is '0.0.0.0:80'"):
-        pccl.MasterNode("127.0.0.1:0", http="0.0.0.0:80")
+        with urllib.request.urlopen(master.url + "api/v1/stream", timeout=10) as stream:
+            assert json.loads(stream.readline().removeprefix(b"data: "))["health"] == "idle"
+        with pytest.raises(OSError, match="cannot listen on 127.0.0.1"):
+            pccl.MasterNode("127.0.0.1:0", http=master.url.split("/")[2])
+    for address in ("0.0.0.0:80", "127.0.0.1", "example.invalid:80"):
+        with pytest.raises(ValueError, match=f"http is '{address}'"):
+            pccl.MasterNode("127.0.0.1:0", http=address)
+
+
+def test_page_ends_with_the_last_reference_to_a_daemon_master():
+    master = pccl.MasterNode("127.0.0.1:0", http="localhost:0", daemon=True)
+    master.run()
+    url = master.url
+    del master
+    with pytest.raises(urllib.error.URLError, match="refused"):
+        urllib.request.urlopen(url, timeout=10)
 
 
 def test_page_is_served_over_ipv6():
