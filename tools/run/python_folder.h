@@ -20,6 +20,9 @@ namespace pccl::tools {
 
 /// Whether the command, or a shell script that it names, starts torchrun, Accelerate or DeepSpeed. A script that gives PYTHONPATH
 /// a default does not count, because the folder would replace that.
+///
+/// This is a guess, and docs/reference/operation.md describes it. The fact cannot be observed in time: PYTHONPATH must be set
+/// before the script starts its launcher. Setting it for every command would change the meaning of `${PYTHONPATH:-src}`.
 inline bool starts_launcher(const std::vector<std::string> &command) {
     constexpr std::uintmax_t kLongestScript = 1U << 20U;
     std::string text;
