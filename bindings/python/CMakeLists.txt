@@ -1,5 +1,6 @@
 # The Python package: the extension module pccl._pccl, which contains the library, and the package's files. Among them are the sources
-# of the backend of torch.distributed, which is built on the user's machine (pccl/torch/_backend/_build.py) and uses the package's libpccl.so.
+# of the backend of torch.distributed, which is built on the user's machine (pccl/torch/_backend/_build.py) and calls the library
+# in that module, so a process holds the library once. The package's libpccl.so is for its programs.
 #
 # Part of the library's build where nanobind is found (`make python` sees to that): python/ in the build folder is then a folder for
 # PYTHONPATH. By itself it is what `pip install ./bindings/python` builds; `pip install .` at the root is the same.
@@ -38,7 +39,11 @@ include(../../tools/status/service.cmake)
 file(GLOB sources CONFIGURE_DEPENDS src/*.cc)
 nanobind_add_module(_pccl STABLE_ABI NB_STATIC NB_SUPPRESS_WARNINGS NOMINSIZE ${sources})
 pccl_compile_together(_pccl "src/trainer*.cc")
-target_link_libraries(_pccl PRIVATE pccl_options pccl_status_service pccl::pccl_static)
+# The module exports the whole C interface. The backend names the module by its soname, which has no path and no version of Python.
+add_library(pccl_in_module INTERFACE)
+target_link_libraries(pccl_in_module INTERFACE "$<LINK_LIBRARY:WHOLE_ARCHIVE,pccl_static>")
+target_link_options(pccl_in_module INTERFACE -Wl,-soname,pccl._pccl)
+target_link_libraries(_pccl PRIVATE pccl_options pccl_status_service pccl_in_module)
 target_include_directories(_pccl PRIVATE ${CMAKE_CURRENT_SOURCE_DIR}/../../src)  # base/threads.h
 set(package ${PROJECT_BINARY_DIR}/python/pccl)
 set(exports ${CMAKE_CURRENT_SOURCE_DIR}/src/module.map)

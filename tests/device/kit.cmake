@@ -15,7 +15,7 @@ target_compile_definitions(pccl_stable_nanobind PUBLIC Py_LIMITED_API=0x030C0000
 target_compile_options(pccl_stable_nanobind PRIVATE -fno-strict-aliasing)
 target_include_directories(pccl_stable_nanobind SYSTEM PUBLIC $<TARGET_PROPERTY:_pccl,INCLUDE_DIRECTORIES>
                            PRIVATE ${nanobind_DIR}/../ext/robin_map/include)
-target_link_libraries(pccl_stable_module PRIVATE pccl_stable_nanobind pccl_options pccl_status_service pccl::pccl_static)
+target_link_libraries(pccl_stable_module PRIVATE pccl_stable_nanobind pccl_options pccl_status_service pccl_in_module)
 target_link_options(pccl_stable_module PRIVATE -s -Wl,--version-script=${PROJECT_SOURCE_DIR}/bindings/python/src/module.map)
 set_target_properties(pccl_stable_module PROPERTIES PREFIX "" OUTPUT_NAME _pccl.abi3
                       LIBRARY_OUTPUT_DIRECTORY ${PROJECT_BINARY_DIR}/lib/gpu-kit)

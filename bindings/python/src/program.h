@@ -11,6 +11,7 @@ namespace pccl_python {
 
 /// Runs `call` with the GIL. An exception becomes a failure.
 template <class F> pccl::Status call_program(F call) {
+    const WithoutWaitHook without_hook;
     const nb::gil_scoped_acquire lock;
     const nb::error_scope aside;  // a signal handler may have raised an exception already
     try {

@@ -176,7 +176,7 @@ void Resource::give_back() {
 // ------------------------------------------------------------------------------------------------------------- BlockingCall --
 
 BlockingCall::BlockingCall(Resource &resource, Deadline deadline)
-    : resource_(resource), deadline_(deadline), outer_(current_call) {
+    : resource_(resource), deadline_(deadline), outer_(current_call), outer_hook_(pccl::peer::wait_hook()) {
     ++resource_.calls_;
     current_call = this;
     thread_ = PyEval_SaveThread();
@@ -185,7 +185,7 @@ BlockingCall::BlockingCall(Resource &resource, Deadline deadline)
 
 BlockingCall::~BlockingCall() {
     current_call = outer_;
-    (void)pcclSetWaitHook(outer_ ? &BlockingCall::on_wait : nullptr, outer_);
+    pccl::peer::wait_hook() = outer_hook_;
     if (phase == Phase::over) sleep_for_ever();
     PyEval_RestoreThread(thread_);
     if (waited_) show_progress(true);
@@ -206,6 +206,7 @@ void BlockingCall::on_wait(void *context) {
     auto &self = *static_cast<BlockingCall *>(context);
     if (self.deadline_ && Clock::now() >= *self.deadline_) self.timed_out_ = true;
     if (!self.raised_ && phase != Phase::over) {
+        const WithoutWaitHook without_hook;
         PyEval_RestoreThread(self.thread_);
         self.raised_ = PyErr_CheckSignals() != 0;
         if (!self.raised_) self.show_progress(false);

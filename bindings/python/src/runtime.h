@@ -16,6 +16,8 @@
 #include <pccl/extend.h>
 #include <pccl/pccl.h>
 
+#include "peer/transfer/wait_hook.h"
+
 namespace pccl_python {
 
 namespace nb = nanobind;
@@ -127,6 +129,19 @@ struct Outcome {
     void check(const char *function, bool also_failures = true) const;
 };
 
+/// Puts the thread's wait hook aside while Python code runs inside a blocking call. That code can call the backend of
+/// torch.distributed, which must neither run this hook nor clear it for the rest of the call.
+class WithoutWaitHook {
+public:
+    WithoutWaitHook() : hook_(std::exchange(pccl::peer::wait_hook(), {})) {}
+    ~WithoutWaitHook() { pccl::peer::wait_hook() = hook_; }
+    WithoutWaitHook(const WithoutWaitHook &) = delete;
+    WithoutWaitHook &operator=(const WithoutWaitHook &) = delete;
+
+private:
+    const pccl::peer::WaitHook hook_;
+};
+
 /// Releases the GIL while a thread is in a blocking call. The thread's wait hook uses it to handle signals and the deadline.
 class BlockingCall {
 public:
@@ -146,6 +161,7 @@ private:
     Resource &resource_;
     const Deadline deadline_;
     BlockingCall *const outer_;  ///< the call during which a signal handler made this one; or NULL
+    const pccl::peer::WaitHook outer_hook_;
     PyThreadState *thread_ = nullptr;
     bool raised_ = false, timed_out_ = false;
     bool waited_ = false;  ///< show_progress() was called

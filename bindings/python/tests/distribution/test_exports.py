@@ -1,11 +1,16 @@
-"""The extension module shares no C++ symbol with the other libraries of a process."""
+"""The extension module exports the C interface, and shares no C++ symbol with the other libraries of a process."""
 
+import pathlib
 import subprocess
 
 import pccl._pccl
 
 
-def test_module_exports_no_symbol_of_its_dependencies():
-    listed = subprocess.run(["nm", "--dynamic", "--defined-only", "--format=just-symbols", pccl._pccl.__file__],
-                            capture_output=True, text=True, check=True).stdout.split()
-    assert [name for name in listed if not name.startswith("pccl")] == ["PyInit__pccl"]
+def exports(library):
+    command = ["nm", "--dynamic", "--defined-only", "--format=just-symbols", library]
+    return set(subprocess.run(command, capture_output=True, text=True, check=True).stdout.split())
+
+
+def test_module_exports_the_c_interface_and_nothing_of_its_dependencies():
+    module = pathlib.Path(pccl._pccl.__file__)
+    assert exports(module) == exports(module.with_name("libpccl.so.2")) | {"PyInit__pccl"}

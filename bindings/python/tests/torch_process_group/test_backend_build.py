@@ -99,6 +99,12 @@ def test_backend_runs_without_a_compiler_after_a_copy(tmp_path, monkeypatch):
         assert "building" not in finish(rank, 100)[1]
 
 
+def test_process_with_the_backend_holds_the_library_once():
+    shows_mappings = "from pccl.torch import ProcessGroupPCCL; print(open('/proc/self/maps').read())"
+    mappings = finish(script(shows_mappings), 100)[0]
+    assert "_pccl_torch.so" in mappings and "libpccl.so" not in mappings
+
+
 def test_ranks_that_start_at_once_compile_once(compiler_runs, tmp_path):
     def waiting():
         lock = next(tmp_path.glob("cache/pccl/*/lock")).stat().st_ino

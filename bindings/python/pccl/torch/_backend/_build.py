@@ -11,7 +11,6 @@ compiles again if a path has changed, and it loads code from a folder that other
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import fcntl
 import hashlib
 import importlib.util
@@ -27,13 +26,15 @@ from types import ModuleType
 
 import torch
 
+from ... import _pccl
 from .._base._torch_private import cxx11_abi
 from ._cache import descriptors_of, private_folder
 
 _PACKAGE = pathlib.Path(__file__).resolve().parents[2]
 _SOURCES = _PACKAGE / "torch/_backend"
 _HEADERS = _PACKAGE / "include"
-_LIBRARY = _PACKAGE / "libpccl.so.2"
+_LIBRARY = pathlib.Path(_pccl.__file__)
+"""The package's extension module, which contains the library. The backend names it by its soname, and finds it loaded."""
 _MODULE = "_pccl_torch"
 _FILE = f"{_MODULE}.so"
 _OPTIONS = (
@@ -59,8 +60,6 @@ class _MissingTool(Exception):
 def load() -> ModuleType:
     """Returns the module of the backend, and builds it first if the cache does not have it. Raises BuildError."""
     file = _cached()
-    # The module names the library without a path, so the library must be loaded first.
-    ctypes.CDLL(str(_LIBRARY))
     spec = importlib.util.spec_from_file_location(_MODULE, file)
     assert spec and spec.loader
     try:
@@ -76,8 +75,9 @@ def load() -> ModuleType:
 
 
 def _folder_name() -> str:
-    """Returns a name that changes with the build of PyTorch, the interface of Python, the processor and the sources."""
-    digest = hashlib.sha256(shlex.join([torch.version.git_version, *_OPTIONS]).encode())
+    """Returns a name that changes with the build of PyTorch, the interface of Python, the processor, the sources and the
+    soname of the library."""
+    digest = hashlib.sha256(shlex.join([torch.version.git_version, _pccl.__name__, *_OPTIONS]).encode())
     for file in [*sorted(_SOURCES.glob("*.cc")), *sorted(_SOURCES.glob("*.h")), *sorted(_HEADERS.rglob("*.h"))]:
         digest.update(file.read_bytes())
     return f"torch-{torch.__version__}-{sysconfig.get_config_var('SOABI')}-{digest.hexdigest()[:16]}"
