@@ -15,13 +15,11 @@ namespace {
 constexpr std::uint64_t kPeersReserved = 64;
 constexpr std::size_t kAlwaysChecked = 12;  ///< peers
 constexpr Duration kCheckInterval = std::chrono::seconds(1);
-constexpr std::size_t kLargeRun = 32;  ///< in runs with more peers, the master allows for overload
-constexpr int kAveraged = 64;          ///< heartbeats in the average of their delay
-constexpr int kLatePerAverage = 4;     ///< heartbeats can be this many times later than the average
+constexpr int kAveraged = 64;       ///< heartbeats in the average of their delay
+constexpr int kLatePerAverage = 4;  ///< heartbeats can be this many times later than the average
 /// A peer whose connection a router has reset notices the silence, and comes back, within this many heartbeats.
 constexpr int kReconnectHeartbeats = 6;
 constexpr std::size_t kMaxUnacknowledged = 65536;  ///< messages to a peer behind a router
-constexpr std::size_t kJoinMs = 5;                 ///< a master admits a newcomer in less
 
 }  // namespace
 
@@ -35,26 +33,26 @@ Master::Master(const MasterOptions &options, std::function<Secret()> random, con
 }
 
 void Master::step(Time now, const MasterInput &input, MasterEffects &effects) {
-    effects_ = &effects;
+    outbox_.write_to(&effects);
     const auto first = static_cast<std::ptrdiff_t>(effects.size());
     if (recovery_ && !recovery_->started()) {
         recovery_->start(now + options_.recovery_window);
-        log(LogLevel::warn,
-            "the journal has a run with " + std::to_string(peers_.size()) + " members: waiting " +
-                pccl::to_string(options_.recovery_window) + " for them to come back",
-            Event::restarted);
+        outbox_.log(LogLevel::warn,
+                    "the journal has a run with " + std::to_string(peers_.size()) + " members: waiting " +
+                        pccl::to_string(options_.recovery_window) + " for them to come back",
+                    Event::restarted);
     }
     // If this process was stopped, it could not receive: its peers were not silent.
     const Duration stopped = now_ != Time{} && now - now_ > options_.heartbeat_timeout / 2 ? now - now_ : Duration(0);
     now_ = now;
     if (stopped > Duration(0)) excuse_silence(stopped);
     if (const auto *m = std::get_if<BytesReceived>(&input)) {
-        if (const auto known = by_conn_.find(m->conn); known != by_conn_.end()) peers_.at(known->second).last_heard = now_;
-        effects_ = nullptr;
+        if (const auto id = outbox_.peer_at(m->conn)) peers_.at(*id).last_heard = now_;
+        outbox_.write_to(nullptr);
         return;  // decides nothing
     }
     try {
-        if (const auto *m = std::get_if<Connected>(&input)) on_connected(*m);
+        if (const auto *m = std::get_if<Connected>(&input)) new_connections_.add(m->conn, m->from, now_ + options_.hello_timeout);
         if (const auto *m = std::get_if<Received>(&input)) on_message(*m);
         if (const auto *m = std::get_if<Disconnected>(&input)) on_disconnected(*m);
         if (std::holds_alternative<MasterTick>(input)) on_tick();
@@ -62,14 +60,13 @@ void Master::step(Time now, const MasterInput &input, MasterEffects &effects) {
         if (const auto *m = std::get_if<LifeEvent>(&input)) life_ = next_life(life_, *m);
         settle();
     } catch (const BrokenInvariant &broken) {
-        log(LogLevel::error, broken.what());  // a master can run in a trainer's process, which must survive
+        outbox_.log(LogLevel::error, broken.what());  // a master can run in a trainer's process, which must survive
     }
     life_ = next_life(life_, peers_.empty() ? LifeEvent::has_no_peers : LifeEvent::has_peers);
-    drop_stale_deadlines();
     // Before the effects of this step: a member must not know a decision that a restarted master does not.
     if (std::exchange(changed_, false) && options_.journal)
         effects.insert(effects.begin() + first, Persist{std::make_shared<const Record>(record())});
-    effects_ = nullptr;
+    outbox_.write_to(nullptr);
     // The check looks at all pairs of peers. After every message it would be most of the master's work in a large run.
     if (aborts_on_broken_invariants() && (peers_.size() <= kAlwaysChecked || now_ >= next_check_)) {
         check_invariants();
@@ -80,7 +77,7 @@ void Master::step(Time now, const MasterInput &input, MasterEffects &effects) {
 Time Master::next_timeout() const {
     Time next = std::min(next_heartbeat_, next_silence_);
     if (recovery_) next = std::min(next_heartbeat_, recovery_->deadline());
-    if (!hello_deadlines_.empty()) next = std::min(next, hello_deadlines_.begin()->first);
+    if (const auto deadline = new_connections_.next_deadline()) next = std::min(next, *deadline);
     if (const auto due = calls_.next_check()) next = std::min(next, *due);
     if (ready_due_) next = std::min(next, *ready_due_);
     if (changes_due_) next = std::min(next, *changes_due_);
@@ -95,26 +92,20 @@ std::vector<Master::MemberInfo> Master::members() const {
     return infos;
 }
 
-void Master::on_connected(const Connected &input) {
-    new_connections_[input.conn] = {input.from, now_ + options_.hello_timeout};
-    hello_deadlines_.emplace(now_ + options_.hello_timeout, input.conn);
-}
-
 void Master::on_disconnected(const Disconnected &input) {
-    new_connections_.erase(input.conn);
+    new_connections_.remove(input.conn);
     if (relays_.contains(input.conn)) return lose_relay(input.conn, input.why);
-    const auto known = by_conn_.find(input.conn);
-    if (known == by_conn_.end()) return;
-    const PeerId id = known->second;
-    by_conn_.erase(known);
+    const auto known = outbox_.peer_at(input.conn);
+    if (!known) return;
+    const PeerId id = *known;
+    outbox_.detach(id);
     Peer &peer = peers_.at(id);
     if (recovery_) return disconnect_again(peer);
-    if (peer.replay && (input.broken || peer.reconnects)) {  // remove_silent() ends the wait
-        peer.conn = {};
+    if (outbox_.is_reachable(id) && (input.broken || peer.reconnects)) {  // remove_silent() ends the wait
         const Duration grace = kReconnectHeartbeats * options_.heartbeat_interval;
         if (!peer.reconnects) peer.returns_by = now_ + grace;
         next_silence_ = std::min(next_silence_, lost_at(peer));
-        return log(LogLevel::info, to_string(id) + " can be behind a router, and may come back: " + input.why);
+        return outbox_.log(LogLevel::info, to_string(id) + " can be behind a router, and may come back: " + input.why);
     }
     const Loss loss = peer.reconnects ? Loss::cut_off : input.broken ? Loss::brief : Loss::for_good;
     remove(id, pcclMasterConnectionFailed, to_string(id) + " was lost: " + input.why, loss);
@@ -132,11 +123,10 @@ constexpr bool kMemberOnly =
 }  // namespace
 
 void Master::on_message(const Received &input) {
-    const auto known = by_conn_.find(input.conn);
-    if (known != by_conn_.end()) {
-        Peer &peer = peers_.at(known->second);
+    if (const auto id = outbox_.peer_at(input.conn)) {
+        Peer &peer = peers_.at(*id);
         peer.last_heard = now_;
-        if (peer.replay) peer.replay->note_received(input.message);
+        if (auto &replay = outbox_.replay_of(*id)) replay->note_received(input.message);
         if (const auto *report = std::get_if<wire::PeerReport>(&input.message)) return on_report(peer, *report);
         if (refuse_if_behind(peer, input.message)) return;
         return recovery_ ? during_recovery(peer, input.message) : on_peer_message(peer, input.message);
@@ -146,9 +136,8 @@ void Master::on_message(const Received &input) {
     if (const auto *offer = std::get_if<wire::OfferRelay>(&input.message)) return on_relay(input.conn, *offer);
     if (const auto *hello = std::get_if<wire::Hello>(&input.message)) return on_hello(input.conn, *hello);
     if (const auto *resume = std::get_if<wire::Resume>(&input.message)) return on_resume(input.conn, *resume);
-    const bool waits = recovery_ && std::ranges::any_of(waiting_hellos_, [&](const auto &n) { return n.first == input.conn; });
-    if (waits && std::holds_alternative<wire::Heartbeat>(input.message)) return;
-    refuse(input.conn, pcclInvalidUsage, std::string(name_of(input.message)) + " before Hello");
+    if (new_connections_.is_postponed(input.conn) && std::holds_alternative<wire::Heartbeat>(input.message)) return;
+    new_connections_.refuse(now_, input.conn, pcclInvalidUsage, std::string(name_of(input.message)) + " before Hello");
 }
 
 /// A handler can remove the peer, so nothing uses `peer` after it.
@@ -185,46 +174,31 @@ void Master::break_protocol(PeerId id, const char *what) {
 
 void Master::on(Peer &peer, const wire::Leave &) { remove(peer.id, pcclSuccess, to_string(peer.id) + " left", Loss::brief); }
 
-bool Master::compatible(ConnId conn, const wire::Hello &hello) {
-    if (hello.magic == wire::kMagic && hello.version == wire::kVersion) return true;
-    refuse(conn, pcclInvalidUsage,
-           hello.magic != wire::kMagic
-               ? "not a PCCL peer"
-               : "the master uses protocol version " + std::to_string(wire::kVersion) + " and the peer version " +
-                     std::to_string(hello.version) + "; use one release everywhere");
-    return false;
-}
-
 /// Makes a new connection that of the peer.
 void Master::attach(Peer &peer, ConnId conn, const wire::Hello &hello) {
-    peer.conn = conn;
-    peer.location = {hello.advertised, new_connections_.at(conn).from.ip, hello.reach};
+    outbox_.attach(peer.id, conn);
+    peer.location = {hello.advertised, new_connections_.origin_of(conn), hello.reach};
     peer.address = peer.location.address();
     peer.last_heard = now_;
     peer.returns_by.reset();
     peer.reconnects = false;
     peer.cut = hello.cut;
     peer.fixed = hello.fixed;
-    new_connections_.erase(conn);
-    by_conn_[conn] = peer.id;
+    new_connections_.remove(conn);
 }
 
 void Master::on_hello(ConnId conn, const wire::Hello &hello) {
-    if (!compatible(conn, hello)) return;
-    if (recovery_) {
-        new_connections_.at(conn).deadline = recovery_->deadline() + options_.hello_timeout;
-        hello_deadlines_.emplace(new_connections_.at(conn).deadline, conn);
-        waiting_hellos_.emplace_back(conn, hello);
-        return;
-    }
-    if (peers_.size() >= wire::kMaxPeers) return refuse(conn, pcclMasterConnectionFailed, "the run is full");
+    if (new_connections_.refuse_if_incompatible(now_, conn, hello.magic, hello.version)) return;
+    if (recovery_) return new_connections_.postpone(conn, hello, recovery_->deadline() + options_.hello_timeout);
+    if (peers_.size() >= wire::kMaxPeers)
+        return new_connections_.refuse(now_, conn, pcclMasterConnectionFailed, "the run is full");
     if (refuse_if_kept_out(conn, hello)) return;
-    const IpAddress machine = Location{hello.advertised, new_connections_.at(conn).from.ip, hello.reach}.machine();
+    const IpAddress machine = Location{hello.advertised, new_connections_.origin_of(conn), hello.reach}.machine();
     const auto rests = [&](const Departure &one) { return one.reason == Departure::Reason::resting && one.machine == machine; };
     if (!closed_.empty() && std::ranges::none_of(departures_.all(), rests))
-        return refuse(conn, pcclMasterConnectionFailed, closed_);
+        return new_connections_.refuse(now_, conn, pcclMasterConnectionFailed, closed_);
     if (refuse_other_cut(conn, hello)) return;
-    if (const auto why = reason_to_refuse(hello); !why.empty()) return refuse(conn, pcclInvalidUsage, why);
+    if (const auto why = reason_to_refuse(hello); !why.empty()) return new_connections_.refuse(now_, conn, pcclInvalidUsage, why);
 
     if (next_peer_ == reserved_peers_) {
         reserved_peers_ += kPeersReserved;
@@ -239,6 +213,7 @@ void Master::on_hello(ConnId conn, const wire::Hello &hello) {
     peer.island_peers = hello.island_peers;
     peer.site = hello.site;
     peer.joined = now_;
+    outbox_.add(peer.id);
     attach(peer, conn, hello);
     const PeerId id = peer.id;
     calls_.add(id, peer.group, Call::connect, now_);
@@ -250,10 +225,10 @@ void Master::on_hello(ConnId conn, const wire::Hello &hello) {
     newcomer.order = ending_order();
     welcome(newcomer);
     has_news_ = true;
-    log(LogLevel::info,
-        to_string(id) + " (group " + std::to_string(newcomer.group.value) + ", " + pccl::to_string(newcomer.address) +
-            ") wants to join",
-        Event::joined, id);
+    outbox_.log(LogLevel::info,
+                to_string(id) + " (group " + std::to_string(newcomer.group.value) + ", " + pccl::to_string(newcomer.address) +
+                    ") wants to join",
+                Event::joined, id);
     for (const PeerId other : plan_of(newcomer.group).add(id, newcomer.location.host()))
         open_link(links_.open(other, id, id));
     newcomers_changed();
@@ -261,11 +236,12 @@ void Master::on_hello(ConnId conn, const wire::Hello &hello) {
 
 void Master::welcome(Peer &peer, bool continued) {
     const bool keeps = peer.location.hidden() || (peer.fixed.size != 0 && !peer.location.reach.beside_master);
-    if (!continued) peer.replay = keeps ? std::optional(Replay<wire::ToPeer>()) : std::nullopt;
+    auto &replay = outbox_.replay_of(peer.id);
+    if (!continued) replay = keeps ? std::optional(Replay<wire::ToPeer>()) : std::nullopt;
     const auto ms = [](Duration d) { return static_cast<std::uint32_t>(d.count() / 1000); };
-    send(peer,
-         wire::Welcome{wire::kVersion, run_, peer.id, peer.secret, ms(options_.heartbeat_interval), ms(own_timeout(peer)),
-                       options_.journal, starts_, peer.replay.has_value(), continued, continued ? peer.replay->received() : 0});
+    outbox_.send(peer.id,
+                 wire::Welcome{wire::kVersion, run_, peer.id, peer.secret, ms(options_.heartbeat_interval), ms(own_timeout(peer)),
+                               options_.journal, starts_, replay.has_value(), continued, continued ? replay->received() : 0});
 }
 
 void Master::on(Peer &peer, const wire::Heartbeat &heartbeat) {
@@ -274,9 +250,9 @@ void Master::on(Peer &peer, const wire::Heartbeat &heartbeat) {
         heartbeats_late_ += (std::clamp(late, Duration(0), options_.heartbeat_timeout) - heartbeats_late_) / kAveraged;
     }
     peer.reconnects = heartbeat.reconnects;
-    if (peer.replay) {
-        const bool is_possible = heartbeat.received == 0 || peer.replay->acknowledge(heartbeat.received);
-        if (!is_possible || peer.replay->unacknowledged().size() > kMaxUnacknowledged)
+    if (auto &replay = outbox_.replay_of(peer.id)) {
+        const bool is_possible = heartbeat.received == 0 || replay->acknowledge(heartbeat.received);
+        if (!is_possible || replay->unacknowledged().size() > kMaxUnacknowledged)
             return break_protocol(peer.id, "a wrong count of messages");
     }
     peer.clock_us = heartbeat.clock_us;
@@ -292,8 +268,8 @@ void Master::send_heartbeat(const Peer &peer) {
     beat.clock_us = static_cast<std::uint64_t>(now_.since_origin.count());
     beat.echo_us = peer.clock_us;
     beat.echo_age_us = static_cast<std::uint64_t>((now_ - peer.clock_arrived).count());
-    if (peer.replay) beat.received = peer.replay->received();
-    send(peer, beat);
+    if (const auto &replay = outbox_.replay_of(peer.id)) beat.received = replay->received();
+    outbox_.send(peer.id, beat);
 }
 
 /// A live member of a fixed group gets its heartbeats as answers. Bytes that arrive while a killed process ends would make its
@@ -304,10 +280,7 @@ void Master::send_heartbeats() {
         if (peer.fixed.size == 0 || is_paused) send_heartbeat(peer);
     }
     watch_relays();
-    if (!recovery_) return;
-    for (const auto &[conn, hello] : waiting_hellos_) {
-        if (new_connections_.contains(conn)) effects_->push_back(SendToPeer{conn, wire::Heartbeat{}});
-    }
+    new_connections_.send_heartbeats_to_postponed();
 }
 
 /// This process could not receive for this time, so its peers were not silent.
@@ -334,15 +307,10 @@ Duration Master::silence_limit(const Peer &peer) const {
     return own_timeout(peer) + (peers_.size() > kLargeRun ? kLatePerAverage * heartbeats_late_ : Duration(0));
 }
 
-/// Peers that are removed together join again over this time, and not at once.
-std::uint32_t Master::pause_before_joining() const {
-    return peers_.size() > kLargeRun ? static_cast<std::uint32_t>(peers_.size() * kJoinMs) : 0;
-}
-
 void Master::on_tick() {
     // A busy master comes late to its ticks, and to the messages that wait in its sockets.
     if (const Duration late = now_ - next_timeout(); late > options_.heartbeat_interval) excuse_silence(late);
-    refuse_late_hellos();
+    new_connections_.refuse_overdue(now_);
     if (now_ >= next_heartbeat_) {
         next_heartbeat_ = now_ + options_.heartbeat_interval;
         send_heartbeats();
@@ -362,7 +330,8 @@ void Master::on_tick() {
     if (changes_due_ && now_ >= *changes_due_) pursue_changes();
     link_queue_.expire(now_);
     begin_attempts();
-    if (probing_.expire(now_)) log(LogLevel::warn, "bandwidth probes did not end in time; the ring is chosen without them");
+    if (probing_.expire(now_))
+        outbox_.log(LogLevel::warn, "bandwidth probes did not end in time; the ring is chosen without them");
 }
 
 void Master::remove_silent() {
@@ -381,40 +350,11 @@ void Master::remove_silent() {
         std::string why = to_string(id) + " at " + pccl::to_string(peer.address) + " was removed: silent for " +
                           pccl::to_string(now_ - peer.last_heard) + " (limit " + pccl::to_string(silence_limit(peer)) +
                           (peer.fixed.size != 0 ? wire::kSilenceAdvice : "") + ")";
-        if (peer.conn == ConnId{}) why = to_string(id) + " was lost: its connection broke, and it did not come back";
+        if (!outbox_.is_connected(peer.id)) why = to_string(id) + " was lost: its connection broke, and it did not come back";
         if (const auto evidence = diagnosis_.evidence_on(now_, id); !evidence.empty()) why.append("; ").append(evidence);
-        if (peer.member && peer.fixed.size != 0 && peer.conn != ConnId{}) last_rank_.silence = now_;
+        if (peer.member && peer.fixed.size != 0 && outbox_.is_connected(peer.id)) last_rank_.silence = now_;
         remove(id, pcclMasterConnectionFailed, why, Loss::cut_off);
     }
-}
-
-/// Drops the first deadlines until one is current. Stale ones are of connections that sent Hello, ended or got another deadline.
-void Master::drop_stale_deadlines() {
-    while (!hello_deadlines_.empty()) {
-        const auto [deadline, conn] = *hello_deadlines_.begin();
-        const auto found = new_connections_.find(conn);
-        if (found != new_connections_.end() && found->second.deadline == deadline) return;
-        hello_deadlines_.erase(hello_deadlines_.begin());
-    }
-}
-
-void Master::refuse_late_hellos() {
-    drop_stale_deadlines();
-    while (!hello_deadlines_.empty() && hello_deadlines_.begin()->first <= now_) {
-        refuse(hello_deadlines_.begin()->second, pcclMasterConnectionFailed, "no Hello in time");
-        drop_stale_deadlines();
-    }
-    if (const auto more = refusals_.take_unlogged(now_))
-        log(LogLevel::warn, std::to_string(more) + " more connections were refused in the last minutes", Event::refused);
-}
-
-void Master::refuse(ConnId conn, pcclResult_t code, const std::string &why, LogLevel level) {
-    const auto from = new_connections_.find(conn);
-    const std::string who = from == new_connections_.end() ? "" : pccl::to_string(from->second.from) + ": ";
-    log(refusals_.admit(now_) ? level : LogLevel::debug, "connection refused: " + who + why, Event::refused);
-    new_connections_.erase(conn);
-    effects_->push_back(SendToPeer{conn, wire::Removed{code, why, pause_before_joining()}});
-    effects_->push_back(CloseConnection{conn, why});
 }
 
 void Master::remove(PeerId id, pcclResult_t code, const std::string &why, Loss loss) {
@@ -448,12 +388,8 @@ void Master::remove(PeerId id, pcclResult_t code, const std::string &why, Loss l
 Master::Peer Master::forget(PeerId id, pcclResult_t code, const std::string &why) {
     const auto found = peers_.find(id);
     const Peer peer = found->second;
-    log(code == pcclSuccess ? LogLevel::info : LogLevel::warn, why, code == pcclSuccess ? Event::left : Event::lost, id);
-    if (by_conn_.contains(peer.conn)) {
-        send(peer, wire::Removed{code, why, pause_before_joining()});
-        effects_->push_back(CloseConnection{peer.conn, why});
-        by_conn_.erase(peer.conn);
-    }
+    outbox_.log(code == pcclSuccess ? LogLevel::info : LogLevel::warn, why, code == pcclSuccess ? Event::left : Event::lost, id);
+    outbox_.remove(id, code, why);
     peers_.erase(found);
     last_departure_ = now_;
     stop_forming(peer);
@@ -463,12 +399,12 @@ Master::Peer Master::forget(PeerId id, pcclResult_t code, const std::string &why
     if (account_.lose(id, why)) log_outcome();
     rates_.forget(id);
     for (const auto &[conn, relay] : relays_)
-        effects_->push_back(SendToPeer{conn, wire::CloseLink{id}});
+        outbox_.send(conn, wire::CloseLink{id});
     calls_.remove(id);
     islands_.remove(id);
     for (const PeerId other : links_.remove(id)) {
         link_queue_.end(id, other, now_);
-        send(peers_.at(other), wire::CloseLink{id});
+        outbox_.send(other, wire::CloseLink{id});
     }
     changed_ = changed_ || peer.member;
     has_news_ = true;
@@ -554,16 +490,8 @@ std::size_t Master::member_count() const {
     return count;
 }
 
-void Master::send(const Peer &peer, wire::ToPeer message) {
-    if (peer.replay) peers_.at(peer.id).replay->note_sent(message);
-    if (peer.conn != ConnId{}) effects_->push_back(SendToPeer{peer.conn, std::move(message)});
-}
-
-void Master::log(LogLevel level, std::string text, Event event, PeerId about) {
-    effects_->push_back(Log{level, std::move(text), event, about});
-}
-
 void Master::check_invariants() const {
+    outbox_.check_invariants();
     links_.check_invariants();
     std::size_t planned = 0;
     for (const auto &[id, plan] : plans_) {
@@ -581,17 +509,12 @@ void Master::check_invariants() const {
         PCCL_ASSERT(peer.id == id && id.value < next_peer_);
         // A member of the last process can be without a connection until the recovery window ends, and so can a peer behind a
         // router.
-        if (peer.conn == ConnId{})
-            PCCL_ASSERT((peer.member && recovery_) || peer.replay);
-        else
-            PCCL_ASSERT(by_conn_.contains(peer.conn) && by_conn_.at(peer.conn) == id && !new_connections_.contains(peer.conn));
+        PCCL_ASSERT(outbox_.is_reachable(id) || (peer.member && recovery_));
         PCCL_ASSERT(!(peer.member && peer.ready));
         // A newcomer waits in pcclConnect until it is admitted, a member never does.
         PCCL_ASSERT((calls_.of(id).call == Call::connect) == !peer.member);
         if (peer.member) members[peer.group].insert(id);
     }
-    for (const auto &[conn, id] : by_conn_)
-        PCCL_ASSERT(peers_.contains(id) && peers_.at(id).conn == conn);
     for (const auto &[ids, link] : links_.all())
         PCCL_ASSERT(peers_.contains(ids.first) && peers_.contains(ids.second));
     PCCL_ASSERT(members.size() == groups_.size());

@@ -21,14 +21,12 @@
 
 #include "base/address.h"
 #include "base/ids.h"
-#include "base/log_quota.h"
 #include "base/time.h"
 #include "protocol/absentees.h"
 #include "protocol/call_board.h"
 #include "protocol/candidates.h"
 #include "protocol/carry.h"
 #include "protocol/diagnosis.h"
-#include "protocol/effects.h"
 #include "protocol/election.h"
 #include "protocol/islands.h"
 #include "protocol/learned_rates.h"
@@ -36,13 +34,15 @@
 #include "protocol/link_book.h"
 #include "protocol/link_plan.h"
 #include "protocol/link_queue.h"
+#include "protocol/master_io.h"
+#include "protocol/new_connections.h"
 #include "protocol/order_account.h"
+#include "protocol/outbox.h"
 #include "protocol/peer_reports.h"
 #include "protocol/probing.h"
 #include "protocol/questions.h"
 #include "protocol/record.h"
 #include "protocol/recovery.h"
-#include "protocol/replay.h"
 #include "protocol/run_status.h"
 #include "protocol/status/waits.h"
 #include "protocol/tag_round.h"
@@ -50,85 +50,6 @@
 #include "wire/messages.h"
 
 namespace pccl::protocol {
-
-/// One control connection. The shell chooses the number and never reuses it.
-using ConnId = Id<struct ConnTag, std::uint64_t>;
-
-/// The relay in the master's own process, which has no socket. The shell passes its messages on.
-inline constexpr ConnId kOwnRelay{UINT64_MAX};
-
-struct MasterOptions {
-    Duration heartbeat_interval = std::chrono::seconds(1);
-    Duration heartbeat_timeout = std::chrono::seconds(10);
-    Duration misuse_grace = std::chrono::seconds(10);
-    Duration straggler_after = std::chrono::seconds(10);  ///< a member that keeps half of the others waiting for longer is logged
-    Duration remove_stragglers_after{};                   ///< such a member is removed after this; 0: never
-    /// A newcomer is refused if it cannot catch up, or if it has pulled the shared state for `straggler_after`.
-    bool refuse_slow_newcomers = false;
-    Duration hello_timeout = wire::kHelloTimeout;
-    Duration probe_duration = std::chrono::milliseconds(250);
-    Duration probe_timeout = std::chrono::seconds(10);
-    /// Life::over begins when the last peer has left, or with LifeEvent::first_peer_overdue if none has come.
-    bool ends_when_empty = false;
-    /// The shell carries out Persist, so a new process can take the place of this one.
-    bool journal = false;
-    /// A member that has not come back to a restarted master after this is lost.
-    Duration recovery_window = std::chrono::seconds(10);
-    /// The links of a group.
-    LinkLimits links;
-    /// A link that a peer requested is closed when it has not requested it again for this time.
-    Duration idle_link = std::chrono::seconds(60);
-    /// When the members of a group know about this many tags, they forget those that no operation uses.
-    std::uint64_t idle_tags = 4096;
-    /// True if `host` (wire::Reach) is the master's own, and no process listens on `port` there. Empty: that is not known.
-    std::function<bool(std::uint64_t host, std::uint16_t port)> is_free_port = {};
-};
-
-// Inputs.
-struct Connected {
-    ConnId conn;
-    SocketAddress from;
-};
-struct Received {
-    ConnId conn;
-    wire::ToMaster message;
-};
-/// End of file, a reset, or an invalid message. The shell has closed the connection.
-struct Disconnected {
-    ConnId conn;
-    std::string why;
-    bool broken = false;  ///< by an error of the network, which a router can cause
-};
-/// Bytes of an incomplete message arrived, so its sender is alive even if the message takes long.
-struct BytesReceived {
-    ConnId conn;
-};
-/// Time passed. The shell gives this input at next_timeout() or later.
-struct MasterTick {};
-/// An operator changes the run. The shell has checked the right to do so, and may_run().
-struct Commanded {
-    wire::RunCommand command;
-    std::string author;  ///< for the log, for example "token 1f0c22ab"
-};
-using MasterInput = std::variant<Connected, Received, Disconnected, MasterTick, BytesReceived, Commanded, LifeEvent>;
-
-// Effects. The shell carries them out in order.
-struct SendToPeer {
-    ConnId conn;
-    wire::ToPeer message;
-};
-/// Close the connection when all bytes have been sent.
-struct CloseConnection {
-    ConnId conn;
-    std::string why;
-};
-/// The record must be safe on disk before any later effect is carried out: a restarted master must know everything that members
-/// were sent.
-struct Persist {
-    std::shared_ptr<const Record> record;
-};
-using MasterEffect = std::variant<SendToPeer, CloseConnection, Log, Persist>;
-using MasterEffects = std::vector<MasterEffect>;
 
 /// When the process groups of a job have last lost a rank.
 struct RankLosses {
@@ -141,6 +62,9 @@ public:
     /// `random` returns unguessable secrets (repeatable ones in a simulation). `record`: of the last master of this run. The new
     /// master waits for its members before it decides anything.
     Master(const MasterOptions &options, std::function<Secret()> random, const std::optional<Record> &record = {});
+    /// The parts refer to each other, so a master cannot be copied or moved.
+    Master(const Master &) = delete;
+    Master &operator=(const Master &) = delete;
 
     void step(Time now, const MasterInput &input, MasterEffects &effects);
     /// The latest time for the next MasterTick.
@@ -170,13 +94,11 @@ public:
 private:
     struct Peer {
         PeerId id;
-        ConnId conn;  ///< 0: none; a member that has not come back to the restarted master, or a peer with `replay`
         GroupId group;
         Secret secret{};
         SocketAddress address;
         Location location;
-        std::optional<Replay<wire::ToPeer>> replay;  ///< set if it is behind a router
-        bool reconnects = false;                     ///< it has announced the end of its connection
+        bool reconnects = false;  ///< it has announced the end of its connection
         std::uint32_t lanes = 0;
         bool member = false;
         bool fits = false;                           ///< newcomers: some ring includes it
@@ -278,20 +200,13 @@ private:
         std::uint64_t graph_epoch = 0;
         Change change;
     };
-    /// A connection that has not sent Hello or Resume.
-    struct NewConnection {
-        SocketAddress from;
-        Time deadline;
-    };
 
     // master.cc: connections and membership
-    void on_connected(const Connected &input);
     void on_disconnected(const Disconnected &input);
     void on_message(const Received &input);
     void on_peer_message(Peer &peer, const wire::ToMaster &message);
     void break_protocol(PeerId id, const char *what);
     void on_hello(ConnId conn, const wire::Hello &hello);
-    bool compatible(ConnId conn, const wire::Hello &hello);
     void attach(Peer &peer, ConnId conn, const wire::Hello &hello);
     void welcome(Peer &peer, bool continued = false);
     void on(Peer &peer, const wire::Heartbeat &heartbeat);
@@ -303,15 +218,11 @@ private:
     void excuse_silence(Duration time);
     Duration own_timeout(const Peer &peer) const;
     Duration silence_limit(const Peer &peer) const;
-    std::uint32_t pause_before_joining() const;
     void admit(Peer &peer);
     void admit_first();
     std::vector<PeerId> first_of_run() const;
     void remove(PeerId id, pcclResult_t code, const std::string &why, Loss loss = Loss::for_good);
     Peer forget(PeerId id, pcclResult_t code, const std::string &why);
-    void refuse(ConnId conn, pcclResult_t code, const std::string &why, LogLevel level = LogLevel::warn);
-    void refuse_late_hellos();
-    void drop_stale_deadlines();
     void settle();
     void check_invariants() const;
 
@@ -470,7 +381,6 @@ private:
     bool refuse_if_behind(const Peer &peer, const wire::ToMaster &message);
     void refuse_slow_receivers(const RunSnapshot &run);
     void refuse_slow(PeerId id, const std::string &why);
-    bool refuse_again(ConnId conn, const wire::Resume &resume);
 
     // master_graph.cc: neighbours for gossip
     void on(Peer &peer, const wire::SetGraph &asked);
@@ -536,21 +446,15 @@ private:
     Peer *member(PeerId id);
     std::vector<PeerId> members_of(GroupId group) const;
     std::size_t member_count() const;
-    void send(const Peer &peer, wire::ToPeer message);
-    void log(LogLevel level, std::string text, Event event = Event::none, PeerId about = {});
 
     MasterOptions options_;
     std::function<Secret()> random_;
     Secret run_;
     Time now_;
     Time next_heartbeat_;
-    MasterEffects *effects_ = nullptr;  ///< of the step in progress
 
-    std::map<ConnId, NewConnection> new_connections_;
-    std::set<std::pair<Time, ConnId>>
-        hello_deadlines_;               ///< the first is current; later ones can be of connections that are no longer new
-    LogQuota refusals_;                 ///< limits how many refusals are logged
-    std::map<ConnId, PeerId> by_conn_;  ///< by_conn_[c] == p only if peers_[p].conn == c
+    Outbox outbox_;
+    NewConnections new_connections_{outbox_};
     std::map<PeerId, Peer> peers_;
     std::map<GroupId, std::set<PeerId>> forming_;  ///< the newcomers of fixed groups; no set is empty
     std::map<GroupId, LinkPlan> plans_;            ///< of all in peers_
@@ -581,8 +485,7 @@ private:
     Diagnosis diagnosis_;
     PeerReports reports_;  ///< only of peers in peers_
     Alarms alarms_;
-    std::map<PeerId, std::pair<Secret, std::string>> too_slow_;  ///< the last refused newcomers, with the reasons
-    Time next_check_;                                            ///< of all invariants, in a large run
+    Time next_check_;  ///< of all invariants, in a large run
     Life life_ = Life::standing;
     RankLosses last_rank_;
     Time last_departure_;  ///< of any peer
@@ -596,11 +499,10 @@ private:
     std::optional<Time> ready_due_;  ///< refresh_ready() must run then
     Time next_save_event_;
     Departures departures_;
-    std::set<GroupId> abandoned_;                                 ///< as RunNews::is_abandoned
-    std::string closed_;                                          ///< why newcomers are refused; "": they are not
-    bool changed_ = false;                                        ///< the journal is out of date
-    std::optional<Recovery> recovery_;                            ///< until the members of the last process are back
-    std::vector<std::pair<ConnId, wire::Hello>> waiting_hellos_;  ///< newcomers that arrived during recovery
+    std::set<GroupId> abandoned_;       ///< as RunNews::is_abandoned
+    std::string closed_;                ///< why newcomers are refused; "": they are not
+    bool changed_ = false;              ///< the journal is out of date
+    std::optional<Recovery> recovery_;  ///< until the members of the last process are back
 };
 
 using pccl::to_string;

@@ -33,7 +33,7 @@ void Master::on(Peer &peer, const wire::AskPending &ask) {
     if (ask.generation == generation_) {
         pending = questions_.ask(peer.group, ask.k, newcomer_ready_ && may_answer_yes());
     }
-    send(peer, wire::PendingAnswer{ask.generation, ask.k, pending});
+    outbox_.send(peer.id, wire::PendingAnswer{ask.generation, ask.k, pending});
 }
 
 void Master::decide_run(Call call, pcclResult_t code, const std::string &why) {
@@ -42,7 +42,7 @@ void Master::decide_run(Call call, pcclResult_t code, const std::string &why) {
 
 void Master::call_done(Peer &peer, pcclResult_t code, const std::string &why, std::uint64_t decision) {
     const CallBoard::Calls &calls = calls_.of(peer.id);
-    send(peer, wire::CallDone{calls.call, calls.number, code, generation_, why, decision});
+    outbox_.send(peer.id, wire::CallDone{calls.call, calls.number, code, generation_, why, decision});
     calls_.end_call(peer.id);
     peer.offer = {};
 }
@@ -86,7 +86,7 @@ void Master::on(Peer &peer, const wire::Abort &) {
     const std::string why =
         to_string(peer.id) + " aborted its calls" + (absent.empty() ? "" : "; " + peers_text(absent) + " had not made the call");
     if (!peer.member) return remove(peer.id, pcclRankConnectionLost, why);
-    log(LogLevel::info, why);
+    outbox_.log(LogLevel::info, why);
     // The calls of the other members continue to wait until this member calls again or leaves. If they failed here, members that
     // have not made the call yet would be in it alone.
     if (calls_.of(peer.id).call == Call::optimize_topology) probing_.stop();
@@ -114,7 +114,7 @@ void Master::check_conflicts() {
         first = false;
     }
     if (why.size() > wire::kMaxText) why.resize(wire::kMaxText);
-    log(LogLevel::error, why, Event::misused, conflict->first);
+    outbox_.log(LogLevel::error, why, Event::misused, conflict->first);
     for (const GroupId id : groups)
         end_stuck_operations(id, why);
     for (auto &[id, peer] : peers_) {

@@ -38,8 +38,8 @@ void Master::on(Peer &peer, const wire::LinkRate &rate) {
     }
     if (!peer.member || !member(rate.to) || !links_.is_up(peer.id, rate.to) || rate.kbit_per_s == 0) return;
     rates_.report(now_, peer.id, rate.to, rate.kbit_per_s / 1000.0, rate.is_limit);
-    log(LogLevel::debug, to_string(peer.id) + " has reached " + std::to_string(rate.kbit_per_s / 1000) + " Mbit/s to " +
-                             to_string(rate.to) + (rate.is_limit ? ", which is its limit" : ""));
+    outbox_.log(LogLevel::debug, to_string(peer.id) + " has reached " + std::to_string(rate.kbit_per_s / 1000) + " Mbit/s to " +
+                                     to_string(rate.to) + (rate.is_limit ? ", which is its limit" : ""));
     groups_.at(peer.group).change.has_new_rates = true;
     look_for_changes(now_ + kGatherRates);
     choose_network(peer, rate);
@@ -95,7 +95,7 @@ void Master::pursue_changes() {
         change.pause = PauseState{next_freeze_++, now_ + kAnswerLimit, members, members, 0};
         look_for_changes(change.pause->answer_by);
         for (const PeerId member : members)
-            send(peers_.at(member), wire::Pause{change.pause->id});
+            outbox_.send(member, wire::Pause{change.pause->id});
     }
 }
 
@@ -106,7 +106,7 @@ void Master::end_pause(GroupId id) {
     change.retry = std::clamp<Duration>(2 * change.retry, kFirstRetry, kLastRetry);
     look_for_changes(change.not_before = now_ + change.retry);
     for (const PeerId member : members_of(id))
-        send(peers_.at(member), wire::Pause{});
+        outbox_.send(member, wire::Pause{});
 }
 
 void Master::on(Peer &peer, const wire::Paused &answer) {

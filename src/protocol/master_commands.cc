@@ -41,15 +41,15 @@ void Master::on_command(const Commanded &input) {
         if (command.value == 0) return close_to_newcomers(author);
         closed_.clear();
         changed_ = true;
-        return log(LogLevel::info, author + " has opened the run to newcomers", Event::commanded);
+        return outbox_.log(LogLevel::info, author + " has opened the run to newcomers", Event::commanded);
     case RunAction::straggler_limit: {
         const Duration limit = std::chrono::milliseconds(std::min<std::uint64_t>(command.value, UINT32_MAX));
         options_.remove_stragglers_after = limit;
         if (limit > Duration(0)) options_.straggler_after = std::min(options_.straggler_after, limit);
-        return log(LogLevel::info,
-                   author + (limit > Duration(0) ? " has set the limit for stragglers to " + pccl::to_string(limit)
-                                                 : " has switched off the removal of stragglers"),
-                   Event::commanded);
+        return outbox_.log(LogLevel::info,
+                           author + (limit > Duration(0) ? " has set the limit for stragglers to " + pccl::to_string(limit)
+                                                         : " has switched off the removal of stragglers"),
+                           Event::commanded);
     }
     case RunAction::end_wait: return end_wait(author);
     case RunAction::forget: return forget_runs(author);
@@ -58,8 +58,8 @@ void Master::on_command(const Commanded &input) {
     case RunAction::finish: return give_order(RunOrder::Kind::finish, author);
     case RunAction::write_traces:
         for (const auto &[peer, theirs] : peers_)
-            send(theirs, wire::TraceRequest{});
-        return log(LogLevel::info, author + " has requested a trace of every peer", Event::commanded);
+            outbox_.send(theirs.id, wire::TraceRequest{});
+        return outbox_.log(LogLevel::info, author + " has requested a trace of every peer", Event::commanded);
     }
 }
 
@@ -69,15 +69,15 @@ void Master::drain(PeerId id, const std::string &author) {
     if (!member(id) && !peers_.at(id).catch_up.rests)
         return remove(id, pcclInvalidUsage, to_string(id) + " was removed by " + author + " before it was a member");
     const std::string why = author + " has asked " + to_string(id) + " to leave the run";
-    log(LogLevel::info, why, Event::commanded, id);
+    outbox_.log(LogLevel::info, why, Event::commanded, id);
     for (const PeerId each : islands_.peers_with(id))
-        send(peers_.at(each), wire::LeaveRequest{why});
+        outbox_.send(each, wire::LeaveRequest{why});
 }
 
 void Master::close_to_newcomers(const std::string &author) {
     closed_ = author + " has closed the run to newcomers. Join when it is open again";
     changed_ = true;
-    log(LogLevel::info, author + " has closed the run to newcomers", Event::commanded);
+    outbox_.log(LogLevel::info, author + " has closed the run to newcomers", Event::commanded);
     std::vector<PeerId> newcomers;
     for (const auto &[id, peer] : peers_) {
         if (!peer.member && !peer.catch_up.rests) newcomers.push_back(id);

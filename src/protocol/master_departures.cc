@@ -43,15 +43,16 @@ void Master::keep_out(PeerId id, const std::string &author) {
 void Master::let_in(PeerId id, const std::string &author) {
     departures_.let_in(departures_.find_kept_out(&Departure::peer, id)->machine);
     changed_ = true;
-    log(LogLevel::info, author + " lets the machine of " + to_string(id) + " join again", Event::commanded);
+    outbox_.log(LogLevel::info, author + " lets the machine of " + to_string(id) + " join again", Event::commanded);
 }
 
 bool Master::refuse_if_kept_out(ConnId conn, const wire::Hello &hello) {
-    const Location location{hello.advertised, new_connections_.at(conn).from.ip, hello.reach};
+    const Location location{hello.advertised, new_connections_.origin_of(conn), hello.reach};
     const Departure *const known = departures_.find_kept_out(&Departure::machine, location.machine());
     if (known == nullptr) return false;
-    effects_->push_back(SendToPeer{conn, wire::News{{.kept_out = known->peer}}});
-    refuse(conn, pcclInvalidUsage, "an operator keeps this machine out of the run. " + how_to_let_in(known->peer));
+    outbox_.send(conn, wire::News{{.kept_out = known->peer}});
+    new_connections_.refuse(now_, conn, pcclInvalidUsage,
+                            "an operator keeps this machine out of the run. " + how_to_let_in(known->peer));
     return true;
 }
 

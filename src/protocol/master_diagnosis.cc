@@ -92,7 +92,7 @@ Snapshot Master::snapshot() const {
 void Master::announce(const std::vector<Finding> &findings) {
     for (const auto &line : alarms_.update(now_, findings)) {
         const bool is_quorum = line.kind == Finding::Kind::min_peers;
-        log(LogLevel::warn, line.text, is_quorum ? Event::state : Event::stalled, line.about);
+        outbox_.log(LogLevel::warn, line.text, is_quorum ? Event::state : Event::stalled, line.about);
         if (is_quorum || line.kind >= Finding::Kind::no_outer_step) continue;  // trainers log their part themselves
         if (line.is_repetition) continue;
         const auto about = peers_.find(line.about);
@@ -102,7 +102,7 @@ void Master::announce(const std::vector<Finding> &findings) {
                                                CallBoard::needs_whole_run(calls_.of(id).call);
             // A slow connection makes each link of its peer slow.
             if (line.kind == Finding::Kind::slow_link && trains(id) && id != line.about) continue;
-            if (peer.member && waits) send(peer, wire::Notice{line.text.substr(0, wire::kMaxText)});
+            if (peer.member && waits) outbox_.send(peer.id, wire::Notice{line.text.substr(0, wire::kMaxText)});
         }
     }
 }
@@ -112,7 +112,7 @@ void Master::explain_to_newcomers(const RunSnapshot &run) {
     for (auto &[id, peer] : peers_) {
         if (peer.member || !trains(id) || now_ - peer.joined < kJoinIsExplainedAfter) continue;
         if (const Awaited awaited = awaited_by(run, run.peers.at(id)); peer.explained.insert(awaited.cause).second)
-            send(peer, wire::Notice{"this peer has not joined yet: " + awaited.text});
+            outbox_.send(peer.id, wire::Notice{"this peer has not joined yet: " + awaited.text});
     }
 }
 

@@ -101,7 +101,7 @@ void Master::excuse_suspended_groups() {
     const Time recently = now_ + -kHeartbeatsOfPause * options_.heartbeat_interval;
     std::map<GroupId, std::vector<PeerId>> paused;
     for (const auto &[id, peer] : peers_) {
-        if (peer.member && peer.conn != ConnId{} && peer.last_heard <= recently) paused[peer.group].push_back(id);
+        if (peer.member && outbox_.is_connected(peer.id) && peer.last_heard <= recently) paused[peer.group].push_back(id);
     }
     for (const auto &[group, members] : paused) {
         if (!is_complete(members) || forming_.contains(group)) continue;

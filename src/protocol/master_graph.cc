@@ -19,11 +19,11 @@ void Master::on(Peer &peer, const wire::SetGraph &asked) {
     Group &group = groups_.at(peer.group);
     const auto &now = group.graph.spec();
     const auto refused = [&](pcclResult_t code, const std::string &why) {
-        send(peer, wire::Neighbours{asked.call, code, why, now, group.graph_epoch, {}});
+        outbox_.send(peer.id, wire::Neighbours{asked.call, code, why, now, group.graph_epoch, {}});
     };
     if (!asked.graph.well_formed())
         return refused(pcclInvalidArgument, "invalid graph: its kind allows no degree of " + std::to_string(asked.graph.degree));
-    if (now == asked.graph) return send(peer, neighbours_of(peer, asked.call));
+    if (now == asked.graph) return outbox_.send(peer.id, neighbours_of(peer, asked.call));
     if (now.kind != wire::GraphKind::none && asked.graph.kind != wire::GraphKind::none) {
         return refused(pcclInvalidUsage, "the group has another graph: kind " + std::to_string(static_cast<int>(now.kind)) +
                                              ", degree " + std::to_string(now.degree) + ", seed " + std::to_string(now.seed));
@@ -34,7 +34,7 @@ void Master::on(Peer &peer, const wire::SetGraph &asked) {
     ++group.graph_epoch;
     changed_ = true;
     for (const PeerId id : members)
-        send(peers_.at(id), neighbours_of(peers_.at(id), id == peer.id ? asked.call : 0));
+        outbox_.send(id, neighbours_of(peers_.at(id), id == peer.id ? asked.call : 0));
 }
 
 /// Called after the view that changed the members was sent.
@@ -44,7 +44,7 @@ void Master::update_graph(GroupId id) {
     if (group.graph.spec().kind == wire::GraphKind::none || !group.graph.update({members.begin(), members.end()})) return;
     ++group.graph_epoch;
     for (const PeerId member : members)
-        send(peers_.at(member), neighbours_of(peers_.at(member), 0));
+        outbox_.send(member, neighbours_of(peers_.at(member), 0));
 }
 
 }  // namespace pccl::protocol

@@ -87,7 +87,7 @@ std::string Master::awaited_by_island(const std::vector<Ballot> &ballots) const 
 
 void Master::postpone_founding(GroupId id, Group &group, const std::string &why) {
     const bool is_known = group.outcome.kind == wire::Call::sync_shared_state && group.outcome.code == kMembersAwaited;
-    if (!is_known) log(LogLevel::warn, "group " + std::to_string(id.value) + " is not founded yet: " + why, Event::state);
+    if (!is_known) outbox_.log(LogLevel::warn, "group " + std::to_string(id.value) + " is not founded yet: " + why, Event::state);
     fail_sync(id, group, kMembersAwaited, why);
 }
 
@@ -96,9 +96,9 @@ bool Master::refuse_other_cut(ConnId conn, const wire::Hello &hello) {
     if (hello.cut.empty()) return false;
     const auto first = std::ranges::find_if(peers_, [](const auto &entry) { return !entry.second.cut.empty(); });
     if (first == peers_.end() || first->second.cut == hello.cut) return false;
-    effects_->push_back(SendToPeer{conn, wire::News{{.cut = first->second.cut}}});
-    refuse(conn, pcclInvalidUsage, "the run divides the model in another way. Start again, to join with its cut",
-           LogLevel::debug);
+    outbox_.send(conn, wire::News{{.cut = first->second.cut}});
+    new_connections_.refuse(now_, conn, pcclInvalidUsage,
+                            "the run divides the model in another way. Start again, to join with its cut", LogLevel::debug);
     return true;
 }
 
@@ -155,18 +155,18 @@ void Master::note_heirs(GroupId id, const std::vector<PeerId> &members) {
         last && last->record.state != RunState::finished && last->rollback != Rollback::allowed && last->displaced_by == 0;
     const bool rolls_back = last && last->record.lineage == lineage && last->record.rollbacks < agreed.rollbacks;
     if (founds && rolls_back) {
-        log(LogLevel::info,
-            "group " + std::to_string(id.value) + " begins at " + position_text(state.inner_steps, state.counts_samples) +
-                ", because an operator has rolled its run back",
-            Event::state);
+        outbox_.log(LogLevel::info,
+                    "group " + std::to_string(id.value) + " begins at " + position_text(state.inner_steps, state.counts_samples) +
+                        ", because an operator has rolled its run back",
+                    Event::state);
     } else if (founds && is_open && state.outer_steps < last->record.furthest.outer) {
         const bool continues = last->record.lineage == lineage;
-        log(continues || last->finishers != 0 ? LogLevel::info : LogLevel::warn,
-            "group " + std::to_string(id.value) + " begins at " + position_text(state.inner_steps, state.counts_samples) +
-                ", and its last run (" + lineage_text(last->record.lineage) + ") has ended unfinished at " +
-                position_text(last->record.furthest.inner, state.counts_samples) +
-                ". A peer that brings a newer state of that run will win",
-            Event::state);
+        outbox_.log(continues || last->finishers != 0 ? LogLevel::info : LogLevel::warn,
+                    "group " + std::to_string(id.value) + " begins at " + position_text(state.inner_steps, state.counts_samples) +
+                        ", and its last run (" + lineage_text(last->record.lineage) + ") has ended unfinished at " +
+                        position_text(last->record.furthest.inner, state.counts_samples) +
+                        ". A peer that brings a newer state of that run will win",
+                    Event::state);
     }
     memory_.synchronized(id, state, founds);
     if (founds) reports_.founded(id, state.inner_steps);
@@ -219,13 +219,14 @@ void Master::forget_runs(const std::string &author) {
     for (const KnownRun &run : forgotten)
         reports_.forget_run(run.group, run.record.lineage);
     changed_ = true;
-    log(LogLevel::info, author + " has made the master forget the runs without members: " + std::to_string(forgotten.size()),
-        Event::commanded);
+    outbox_.log(LogLevel::info,
+                author + " has made the master forget the runs without members: " + std::to_string(forgotten.size()),
+                Event::commanded);
 }
 
 void Master::end_wait(const std::string &author) {
     changed_ |= memory_.absentees.drop([](const Heir &) { return true; });
-    log(LogLevel::info, author + " has ended the wait for lost members", Event::commanded);
+    outbox_.log(LogLevel::info, author + " has ended the wait for lost members", Event::commanded);
 }
 
 }  // namespace pccl::protocol

@@ -45,12 +45,8 @@ void Master::begin_attempts() {
 /// Makes those links that do not exist. A member that did not come back to a restarted master gets none, because it is removed
 /// next.
 void Master::open_missing(const std::vector<LinkPlan::Pair> &pairs) {
-    const auto present = [&](PeerId id) {
-        const auto peer = peers_.find(id);
-        return peer != peers_.end() && (peer->second.conn != ConnId{} || peer->second.replay);
-    };
     for (const auto &[a, b] : pairs) {
-        if (present(a) && present(b) && !links_.find(a, b)) open_link(links_.open(a, b, b));
+        if (outbox_.is_reachable(a) && outbox_.is_reachable(b) && !links_.find(a, b)) open_link(links_.open(a, b, b));
     }
 }
 
@@ -90,9 +86,10 @@ void Master::on(Peer &peer, const wire::LinkReport &reported) {
     }
     const std::string why = "the link between " + to_string(peer.id) + " and " + to_string(report.other) +
                             (change.was_up ? " broke: " : " could not be made: ") + report.why;
-    log(change.was_up ? LogLevel::warn : LogLevel::info, why);
+    outbox_.log(change.was_up ? LogLevel::warn : LogLevel::info, why);
     if (drops_large) {
-        log(LogLevel::warn,
+        outbox_.log(
+            LogLevel::warn,
             "a path between " + to_string(peer.id) + " and " + to_string(report.other) +
                 " drops large packets without a notice, so their link takes small segments or a relay. Lower the MTU of their "
                 "interfaces, or run `sysctl -w net.ipv4.tcp_mtu_probing=1` on both",
@@ -103,11 +100,11 @@ void Master::on(Peer &peer, const wire::LinkReport &reported) {
     if (change.retry) {
         open_link(*change.retry);
     } else {
-        log(LogLevel::warn,
-            to_string(peer.id) + " and " + to_string(report.other) + " cannot reach each other: they will not be neighbours");
+        outbox_.log(LogLevel::warn, to_string(peer.id) + " and " + to_string(report.other) +
+                                        " cannot reach each other: they will not be neighbours");
         if (link.wanted != Time{}) {
-            send(peer, wire::NoLink{report.other, link.why});
-            send(peers_.at(report.other), wire::NoLink{peer.id, link.why});
+            outbox_.send(peer.id, wire::NoLink{report.other, link.why});
+            outbox_.send(report.other, wire::NoLink{peer.id, link.why});
         }
     }
     if (change.was_up && peer.member && other) {
@@ -121,7 +118,7 @@ void Master::on(Peer &peer, const wire::LinkReport &reported) {
 /// Makes a link between two members of a large group that have none.
 void Master::on(Peer &peer, const wire::RequestLink &request) {
     const Peer *other = member(request.other);
-    const auto refuse = [&](const std::string &why) { send(peer, wire::NoLink{request.other, why}); };
+    const auto refuse = [&](const std::string &why) { outbox_.send(peer.id, wire::NoLink{request.other, why}); };
     if (!other || other == &peer || other->group != peer.group) return refuse("it is not a member of the group");
     const LinkBook::Link *link = links_.find(peer.id, other->id);
     if (link && link->state == LinkBook::State::down) return refuse(link->why);
@@ -160,8 +157,8 @@ void Master::close_idle_links(const std::set<GroupId> &quiet) {
     };
     for (const auto &[a, b] : links_.close(unused)) {
         changed_ = true;  // a master that restarts must not wait for the link
-        send(peers_.at(a), wire::CloseLink{b, false});
-        send(peers_.at(b), wire::CloseLink{a, false});
+        outbox_.send(a, wire::CloseLink{b, false});
+        outbox_.send(b, wire::CloseLink{a, false});
     }
 }
 
@@ -242,8 +239,8 @@ void Master::newcomers_changed() {
 
 void Master::on(Peer &peer, const wire::CatchUp &state) {
     if (state.rests && peer.member && peer.departure != Departure::Reason::resting)
-        log(LogLevel::warn, label(reports_, peer.id) + " is suspended, because its link seems to slow the run", Event::state,
-            peer.id);
+        outbox_.log(LogLevel::warn, label(reports_, peer.id) + " is suspended, because its link seems to slow the run",
+                    Event::state, peer.id);
     if (state.rests) expect_departure(peer.id, Departure::Reason::resting);
     if (peer.member || std::exchange(peer.catch_up, state).holds == state.holds) return;
     has_news_ = true;

@@ -35,7 +35,7 @@ void Master::tell(Peer &peer, const RunNews &news) {
     if (news == peer.news) return;
     if (peer.news.is_quiet && !news.is_quiet) ++peer.unseen_news;
     peer.news = news;
-    send(peer, wire::News{news});
+    outbox_.send(peer.id, wire::News{news});
 }
 
 void Master::tell_news() {

@@ -23,14 +23,14 @@ void Master::on(Peer &peer, const wire::OpFault &fault) {
     if (group.failed.size() > wire::kMaxOpenOps) {
         return remove(peer.id, pcclInvalidUsage, to_string(peer.id) + " was removed: too many failed operations");
     }
-    log(fault.code == pcclRankConnectionLost ? LogLevel::info : LogLevel::warn,
-        fault.why);  // a changed membership is no mistake of a program
+    outbox_.log(fault.code == pcclRankConnectionLost ? LogLevel::info : LogLevel::warn,
+                fault.why);  // a changed membership is no mistake of a program
     group.failed.insert(fault.op);
     const wire::OpFailed failed{fault.op, fault.code == pcclSuccess ? pcclInternalError : fault.code, fault.why,
                                 fault.own ? peer.id : PeerId{}};
     for (const PeerId m : members_of(peer.group)) {
         calls_.op_ended(m, fault.op);
-        send(peers_.at(m), failed);
+        outbox_.send(m, failed);
     }
 }
 

@@ -54,14 +54,14 @@ void Master::give_order(RunOrder::Kind kind, const std::string &author) {
         if (peer.heir) account_.add(id, reports_.of(id), takes_orders(peer) ? State::asked : State::takes_no_orders);
     }
     has_news_ = true;
-    log(LogLevel::info, author + " has asked the trainers to " + name_of(kind), Event::commanded);
+    outbox_.log(LogLevel::info, author + " has asked the trainers to " + name_of(kind), Event::commanded);
 }
 
 /// The events that an operator expects of a trainer. Programs can save after each round, so most saves are left out.
 void Master::log_progress(PeerId id, const wire::PeerReport &report) {
     const TrainingReport &last = reports_.of(id).training, &next = report.training;
     const auto note = [&](const std::string &what) {
-        log(LogLevel::info, to_string(id) + " (" + report.name + ") " + what, Event::state, id);
+        outbox_.log(LogLevel::info, to_string(id) + " (" + report.name + ") " + what, Event::state, id);
     };
     if (next.phase == TrainingReport::Phase::training && last.phase != next.phase)
         note("trains from " + position_text(next.inner_steps, next.epoch_samples != 0));
@@ -93,9 +93,10 @@ void Master::on_report(const Peer &peer, const wire::PeerReport &report) {
 
 void Master::log_outcome() {
     for (const auto &[id, part] : account_.parts()) {
-        if (part.is_failure()) log(LogLevel::warn, account_.text_of(id), Event::state, id);
+        if (part.is_failure()) outbox_.log(LogLevel::warn, account_.text_of(id), Event::state, id);
     }
-    log(account_.outcome() == OrderAccount::Outcome::done ? LogLevel::info : LogLevel::warn, account_.text(), Event::state);
+    outbox_.log(account_.outcome() == OrderAccount::Outcome::done ? LogLevel::info : LogLevel::warn, account_.text(),
+                Event::state);
 }
 
 }  // namespace pccl::protocol

@@ -39,7 +39,7 @@ void Master::order_link(const LinkBook::Attempt &attempt) {
         if (a.proves_links || b.proves_links) order.search.proves = order.search.both;
         has_relay = has_relay && order.search.both;
         if (is_brief) order.search.limit_ms = kHiddenLimitMs;
-        send(*from, std::move(order));
+        outbox_.send(from->id, std::move(order));
     }
     if (has_relay) order_relay(std::minmax(a.id, b.id));
 }
@@ -101,8 +101,8 @@ void Master::on(Peer &peer, const wire::PunchOffer &offer) {
     const auto trip = [](const wire::PunchOffer &of) { return std::min(of.round_trip_us, kLongestRoundTripUs); };
     const auto order = [&](const wire::PunchOffer &own, const wire::PunchOffer &theirs) {
         const std::uint32_t delay_us = (std::max(trip(own), trip(theirs)) - trip(own)) / 2;
-        send(peers_.at(theirs.other), wire::Punch{own.other, own.attempt, peers_.at(own.other).location.seen, theirs.ports,
-                                                  delay_us, trip(own) + trip(theirs)});
+        outbox_.send(theirs.other, wire::Punch{own.other, own.attempt, peers_.at(own.other).location.seen, theirs.ports, delay_us,
+                                               trip(own) + trip(theirs)});
     };
     order(offer, *search->offer);
     order(*search->offer, offer);
@@ -111,17 +111,18 @@ void Master::on(Peer &peer, const wire::PunchOffer &offer) {
 // -------------------------------------------------------------------------------------------------------------------- relays --
 
 void Master::on_relay(ConnId conn, const wire::OfferRelay &offer) {
-    if (!compatible(conn, wire::Hello{offer.magic, offer.version, {}, {}})) return;
+    if (new_connections_.refuse_if_incompatible(now_, conn, offer.magic, offer.version)) return;
     if (relays_.size() >= kMaxRelays)
-        return refuse(conn, pcclMasterConnectionFailed, "the run has " + std::to_string(kMaxRelays) + " relays already");
+        return new_connections_.refuse(now_, conn, pcclMasterConnectionFailed,
+                                       "the run has " + std::to_string(kMaxRelays) + " relays already");
     SocketAddress address = offer.advertised;
-    const IpAddress seen = new_connections_.at(conn).from.ip;
+    const IpAddress seen = new_connections_.origin_of(conn);
     if (address.ip.unspecified() && !seen.loopback()) address.ip = seen;
-    new_connections_.erase(conn);
+    new_connections_.remove(conn);
     relays_[conn] = {address, now_, offer, seen};
     const auto interval_ms = static_cast<std::uint32_t>(options_.heartbeat_interval.count() / 1000);
-    effects_->push_back(SendToPeer{conn, wire::RelayAccepted{interval_ms}});
-    log(LogLevel::info, relay_name(conn) + " is ready", conn == kOwnRelay ? Event::none : Event::remark);
+    outbox_.send(conn, wire::RelayAccepted{interval_ms});
+    outbox_.log(LogLevel::info, relay_name(conn) + " is ready", conn == kOwnRelay ? Event::none : Event::remark);
     if (recovery_) return;
     for (const auto &[pair, link] : links_.all()) {
         if (link.state == LinkBook::State::dialing && link.search.needs_relay) order_relay(pair);
@@ -136,7 +137,7 @@ std::string Master::relay_name(ConnId conn) const {
 
 /// It can have lost only the master, so its links stay for as long as their ends hear each other.
 void Master::lose_relay(ConnId conn, const std::string &why) {
-    log(LogLevel::warn, relay_name(conn) + " was lost: " + why, Event::remark);
+    outbox_.log(LogLevel::warn, relay_name(conn) + " was lost: " + why, Event::remark);
     relays_.erase(conn);
 }
 
@@ -144,10 +145,10 @@ void Master::watch_relays() {
     for (const auto &[conn, relay] : std::map(relays_)) {
         if (conn == kOwnRelay) continue;
         if (now_ - relay.last_heard < options_.heartbeat_timeout) {
-            effects_->push_back(SendToPeer{conn, wire::Heartbeat{}});
+            outbox_.send(conn, wire::Heartbeat{});
             continue;
         }
-        effects_->push_back(CloseConnection{conn, "it is silent"});
+        outbox_.close(conn, "it is silent");
         lose_relay(conn, "silent for " + pccl::to_string(now_ - relay.last_heard));
     }
 }
@@ -200,11 +201,11 @@ void Master::order_relay(const LinkBook::Pair &pair) {
     search.relay = conn.value;
     const PeerId other = link.dialler == pair.first ? pair.second : pair.first;
     const wire::Permit permit{next_permit_++, link.dialler, other, random_(), random_()};
-    effects_->push_back(SendToPeer{conn, permit});
+    outbox_.send(conn, permit);
     const auto order = [&](PeerId from, PeerId to, const Secret &key) {
         wire::UseRelay use{to, link.attempt, {}, permit.number, key};
         describe_relay(peers_.at(from).location, relays_.at(conn).offer, relays_.at(conn).seen, use);
-        send(peers_.at(from), std::move(use));
+        outbox_.send(from, std::move(use));
     };
     order(permit.first, permit.second, permit.first_key);
     order(permit.second, permit.first, permit.second_key);
@@ -219,7 +220,7 @@ void Master::begin_trials() {
 
 void Master::on_trial(const Peer &peer, const wire::LinkReport &report) {
     if (!report.up || !links_.end_trial(peer.id, report.other, report.attempt)) return;
-    log(LogLevel::info, to_string(peer.id) + " and " + to_string(report.other) + " have found a direct path");
+    outbox_.log(LogLevel::info, to_string(peer.id) + " and " + to_string(report.other) + " have found a direct path");
     renew_link(peer.id, report.other);
 }
 

@@ -45,8 +45,8 @@ void Master::start_probing() {
 void Master::next_probe_round() {
     const auto both_members = [&](const Probing::Probe &probe) { return member(probe.from) && member(probe.to); };
     for (const auto &probe : probing_.next_round(now_ + options_.probe_duration + options_.probe_timeout, both_members)) {
-        send(peers_.at(probe.from),
-             wire::Probe{probing_.round(), probe.to, static_cast<std::uint32_t>(options_.probe_duration.count() / 1000)});
+        outbox_.send(probe.from,
+                     wire::Probe{probing_.round(), probe.to, static_cast<std::uint32_t>(options_.probe_duration.count() / 1000)});
     }
 }
 

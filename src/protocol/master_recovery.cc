@@ -89,6 +89,7 @@ void Master::restore(const Record &record) {
         peer.island_peers = known.island_peers;
         peer.site = known.site;
         peer.member = true;
+        outbox_.add(peer.id);
         calls_.add(peer.id, peer.group, Call::none, {});
         (void)plan_of(peer.group).add(peer.id, peer.address.ip);
         islands_.add(peer.id, peer.group, peer.island, peer.island_peers);
@@ -138,38 +139,34 @@ bool Master::knows(const wire::Resume &resume) const {
 }
 
 void Master::on_resume(ConnId conn, const wire::Resume &resume) {
-    if (!compatible(conn, resume.hello)) return;
-    if (resume.run == run_ && resume.term > starts_) {
-        log(refusals_.admit(now_) ? LogLevel::warn : LogLevel::debug,
-            to_string(resume.peer) + " has followed a later master of this run; this one no longer leads it", Event::refused);
-        new_connections_.erase(conn);
-        return effects_->push_back(CloseConnection{conn, "another master leads the run"});  // the peer looks for it
-    }
-    if (refuse_again(conn, resume)) return;
+    if (new_connections_.refuse_if_incompatible(now_, conn, resume.hello.magic, resume.hello.version)) return;
+    if (resume.run == run_ && resume.term > starts_) return new_connections_.turn_to_later_master(now_, conn, resume.peer);
+    if (resume.run == run_ && new_connections_.refuse_again(now_, conn, resume.peer, resume.secret)) return;
     const auto found = peers_.find(resume.peer);
     const bool known = knows(resume);
     if (!known && !resume.member) return on_hello(conn, resume.hello);
     if (known && continue_connection(found->second, conn, resume)) return;
     if (resume.run != run_) {
-        return refuse(conn, pcclMasterConnectionFailed,
-                      to_string(resume.peer) + " belongs to another run: another master uses this address now");
+        return new_connections_.refuse(now_, conn, pcclMasterConnectionFailed,
+                                       to_string(resume.peer) + " belongs to another run: another master uses this address now");
     }
     // Writes the journal before the refusal: a master that was paused and no longer leads the run cannot write it, and ends. The
     // member then reaches the one that leads.
     if (!known || !recovery_ || resume.view > view_) changed_ = true;
     if (!known || !recovery_) {
-        return refuse(conn, pcclMasterConnectionFailed,
-                      to_string(resume.peer) + " is not a member of this run any more: it was away for too long, or was removed");
+        return new_connections_.refuse(now_, conn, pcclMasterConnectionFailed,
+                                       to_string(resume.peer) +
+                                           " is not a member of this run any more: it was away for too long, or was removed");
     }
     if (resume.view > view_) {
-        return refuse(conn, pcclMasterConnectionFailed,
-                      to_string(resume.peer) + " has view " + std::to_string(resume.view.value) +
-                          ", and the journal ends at view " + std::to_string(view_.value) + ": the journal is out of date");
+        return new_connections_.refuse(now_, conn, pcclMasterConnectionFailed,
+                                       to_string(resume.peer) + " has view " + std::to_string(resume.view.value) +
+                                           ", and the journal ends at view " + std::to_string(view_.value) +
+                                           ": the journal is out of date");
     }
     Peer &peer = found->second;
-    if (peer.conn != ConnId{}) {  // the end of its last connection has not been noticed yet
-        effects_->push_back(CloseConnection{peer.conn, to_string(peer.id) + " came back on another connection"});
-        by_conn_.erase(peer.conn);
+    if (outbox_.is_connected(peer.id)) {  // the end of its last connection has not been noticed yet
+        outbox_.hang_up(peer.id, to_string(peer.id) + " came back on another connection");
         disconnect_again(peer);
     }
     peer.joined = now_;
@@ -179,15 +176,14 @@ void Master::on_resume(ConnId conn, const wire::Resume &resume) {
 
 /// A router has forgotten the peer's connection to this master, and probably those of its links. False: it cannot continue.
 bool Master::continue_connection(Peer &peer, ConnId conn, const wire::Resume &resume) {
-    if (recovery_ || !peer.replay || resume.continues != starts_ || !peer.replay->acknowledge(resume.received)) return false;
-    if (by_conn_.erase(peer.conn) > 0)
-        effects_->push_back(CloseConnection{peer.conn, to_string(peer.id) + " came back on another connection"});
+    auto &replay = outbox_.replay_of(peer.id);
+    if (recovery_ || !replay || resume.continues != starts_ || !replay->acknowledge(resume.received)) return false;
+    outbox_.hang_up(peer.id, to_string(peer.id) + " came back on another connection");
     attach(peer, conn, resume.hello);
     welcome(peer, true);
-    for (const wire::ToPeer &message : peer.replay->unacknowledged())
-        effects_->push_back(SendToPeer{conn, message});
-    log(LogLevel::warn, to_string(peer.id) + " has a new connection through its router; its links are made again", Event::remark,
-        peer.id);
+    outbox_.repeat_unacknowledged(peer.id);
+    outbox_.log(LogLevel::warn, to_string(peer.id) + " has a new connection through its router; its links are made again",
+                Event::remark, peer.id);
     const PeerId id = peer.id;  // renew_link() can remove a newcomer
     const std::uint64_t host = peer.location.reach.host;
     if (peer.member) end_pause(peer.group);
@@ -203,18 +199,16 @@ void Master::during_recovery(Peer &peer, const wire::ToMaster &message) {
     const auto *report = std::get_if<RecoveryReport>(&message);
     if (report && well_formed(*report, view_, groups_.at(peer.group).epoch)) return recovery_->report(peer.id, *report);
     const std::string why = to_string(peer.id) + " broke the protocol (" + name_of(message) + " to a master that has restarted)";
-    log(LogLevel::warn, why);
-    send(peer, wire::Removed{pcclInvalidUsage, why});
-    effects_->push_back(CloseConnection{peer.conn, why});
-    by_conn_.erase(peer.conn);
+    outbox_.log(LogLevel::warn, why);
+    outbox_.send(peer.id, wire::Removed{pcclInvalidUsage, why});
+    outbox_.hang_up(peer.id, why);
     disconnect_again(peer);
     recovery_->leave(peer.id);
 }
 
 /// The peer can come back again while the window is open.
 void Master::disconnect_again(Peer &peer) {
-    peer.conn = {};
-    peer.replay.reset();
+    outbox_.replay_of(peer.id).reset();
     recovery_->disconnect(peer.id);
 }
 
@@ -235,10 +229,10 @@ void Master::finish_recovery() {
     const Recovery recovery = std::move(*recovery_);
     recovery_.reset();
     RecoveryReports reports = recovery.present();
-    log(LogLevel::warn,
-        "this master takes the place of one that ended: " + std::to_string(reports.size()) + " of " +
-            std::to_string(peers_.size()) + " members came back to view " + std::to_string(view_.value),
-        Event::restarted);
+    outbox_.log(LogLevel::warn,
+                "this master takes the place of one that ended: " + std::to_string(reports.size()) + " of " +
+                    std::to_string(peers_.size()) + " members came back to view " + std::to_string(view_.value),
+                Event::restarted);
     next_silence_ = now_;
     apply_run_knowledge(reports);
     std::map<GroupId, GroupKnowledge> known;
@@ -263,10 +257,10 @@ void Master::finish_recovery() {
         if (!peer) continue;
         const Group &group = groups_.at(peer->group);
         if (report.aborted && report.epoch == group.epoch) freeze_for_abort(peer->group, to_string(id) + " aborted its calls");
-        send(*peer, wire::Resumed{generation_, run_outcome_.decision});
-        if (group.graph_epoch > 0) send(*peer, neighbours_of(*peer, 0));  // it may not have received the last change
+        outbox_.send(peer->id, wire::Resumed{generation_, run_outcome_.decision});
+        if (group.graph_epoch > 0) outbox_.send(peer->id, neighbours_of(*peer, 0));  // it may not have received the last change
     }
-    for (const auto &[conn, hello] : std::exchange(waiting_hellos_, {})) {
+    for (const auto &[conn, hello] : new_connections_.take_postponed()) {
         if (new_connections_.contains(conn)) on_hello(conn, hello);
     }
     refresh_ready();
@@ -338,7 +332,7 @@ void Master::resume_freeze(GroupId id, Group &group, const RecoveryReports &repo
         if (answered(report) && report.frozen.front().freeze == freeze)
             on(*peer, report.frozen.front());
         else
-            send(*peer, wire::Freeze{freeze, group.freeze->why});
+            outbox_.send(peer->id, wire::Freeze{freeze, group.freeze->why});
     }
 }
 
@@ -346,19 +340,19 @@ void Master::catch_up(const Peer &peer, const RecoveryReport &report, const Grou
     const Group &group = groups_.at(peer.group);
     for (const auto &link : report.links) {
         const Peer *other = member(link.other);
-        if (!other || other->group != peer.group) send(peer, wire::CloseLink{link.other});
+        if (!other || other->group != peer.group) outbox_.send(peer.id, wire::CloseLink{link.other});
     }
     for (auto &message : missed_decisions(report, group.epoch, known))
-        send(peer, std::move(message));
+        outbox_.send(peer.id, std::move(message));
     if (report.view < view_) {
         wire::View view = view_of(group);
         if (report.epoch == group.epoch) view.ended = {};
-        send(peer, std::move(view));
+        outbox_.send(peer.id, std::move(view));
     }
     auto outcome = missed_outcome(report, generation_, run_outcome_, group.outcome);
     if (!outcome) return;
     if (auto *commit = std::get_if<wire::SyncCommit>(&*outcome)) commit->lineage = group.sync.history.lineage;
-    send(peer, std::move(*outcome));
+    outbox_.send(peer.id, std::move(*outcome));
 }
 
 /// Keeps the links that both ends report as up and opens the other planned ones again. If an operation may have used one of

@@ -7,11 +7,6 @@
 #include "protocol/master.h"
 
 namespace pccl::protocol {
-namespace {
-
-constexpr std::size_t kRefusalsKept = 256;
-
-}  // namespace
 
 /// Peers that found a group are not refused, and neither are those that members need for `min_peers`.
 bool Master::may_refuse(const Peer &newcomer) const {
@@ -56,17 +51,8 @@ void Master::refuse_slow_receivers(const RunSnapshot &run) {
 void Master::refuse_slow(PeerId id, const std::string &why) {
     const auto found = peers_.find(id);
     if (found == peers_.end()) return;  // removed with a peer of its island
-    if (too_slow_.size() == kRefusalsKept) too_slow_.erase(too_slow_.begin());
-    too_slow_[id] = {found->second.secret, why};
+    new_connections_.remember_refusal(id, found->second.secret, why);
     remove(id, pcclInvalidUsage, why);
-}
-
-/// The path of a slow newcomer is full, so it can miss its refusal and connect again. Returns whether this is such a peer.
-bool Master::refuse_again(ConnId conn, const wire::Resume &resume) {
-    const auto found = too_slow_.find(resume.peer);
-    if (found == too_slow_.end() || resume.run != run_ || resume.secret != found->second.first) return false;
-    refuse(conn, pcclInvalidUsage, found->second.second);
-    return true;
 }
 
 }  // namespace pccl::protocol

@@ -61,12 +61,12 @@ bool Master::try_sync(GroupId id, Group &group) {
         sync.unplanned[peer] = std::move(receiver);
     }
     for (const PeerId m : members) {
-        if (!sync.unplanned.contains(m)) send(peers_.at(m), wire::SyncPlan{sync.id, calls_.of(m).number, false, {}});
+        if (!sync.unplanned.contains(m)) outbox_.send(m, wire::SyncPlan{sync.id, calls_.of(m).number, false, {}});
     }
-    log(LogLevel::info,
-        "group " + std::to_string(id.value) + " synchronizes revision " + std::to_string(sync.revision) + ": " +
-            std::to_string(election.receivers.size()) + " of " + std::to_string(members.size()) + " peers need data",
-        Event::state);
+    outbox_.log(LogLevel::info,
+                "group " + std::to_string(id.value) + " synchronizes revision " + std::to_string(sync.revision) + ": " +
+                    std::to_string(election.receivers.size()) + " of " + std::to_string(members.size()) + " peers need data",
+                Event::state);
     plan_wave(id, group);
     return true;
 }
@@ -96,7 +96,7 @@ void Master::plan_pull(SyncState &sync, PeerId id, LinkBook::Trust trust) {
         }
         indices.push_back(tensor.index);
     }
-    send(peers_.at(id), wire::SyncPlan{sync.id, calls_.of(id).number, receiver.in_place, std::move(receiver.pull)});
+    outbox_.send(id, wire::SyncPlan{sync.id, calls_.of(id).number, receiver.in_place, std::move(receiver.pull)});
     peers_.at(id).pulls_since = now_;
     sync.awaiting[id] = std::move(indices);
     sync.unplanned.erase(waiting);
@@ -188,7 +188,7 @@ void Master::on(Peer &peer, const wire::SyncDone &done) {
 void Master::on(Peer &peer, const wire::StateFault &fault) {
     Group &group = groups_.at(peer.group);
     if (!group.sync.pulling || group.sync.id != fault.sync || calls_.of(peer.id).call != Call::sync_shared_state) return;
-    log(LogLevel::warn, fault.why, Event::misused, peer.id);
+    outbox_.log(LogLevel::warn, fault.why, Event::misused, peer.id);
     fail_sync(peer.group, group, pcclNoSharedStateAvailable, fault.why, peer.id);
 }
 
@@ -209,7 +209,8 @@ void Master::commit_sync(GroupId id, Group &group) {
     decide_sync(group, pcclSuccess, "");
     for (const PeerId m : members) {
         Peer &peer = peers_.at(m);
-        send(peer, wire::SyncCommit{calls_.of(m).number, sync.id, sync.revision, group.outcome.decision, sync.lineage});
+        outbox_.send(peer.id,
+                     wire::SyncCommit{calls_.of(m).number, sync.id, sync.revision, group.outcome.decision, sync.lineage});
         calls_.end_call(m);
         peer.offer = {};
     }

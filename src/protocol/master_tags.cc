@@ -14,7 +14,7 @@ void Master::ask_tags(GroupId id, Group &group) {
     const std::uint64_t number = group.tags.rounds + 1;
     group.tags.round.emplace(number, members);
     for (const PeerId m : members)
-        send(peers_.at(m), wire::AskTags{number});
+        outbox_.send(m, wire::AskTags{number});
 }
 
 void Master::on(Peer &peer, const wire::TagsInUse &answer) {
@@ -28,7 +28,7 @@ void Master::on(Peer &peer, const wire::TagsInUse &answer) {
                   [&](const OpId &op) { return op.seq < outcome.floor && !std::ranges::binary_search(outcome.keep, op.tag); });
     group.tags = {outcome.floor, outcome.round, 0, {}};
     for (const PeerId m : members_of(peer.group))
-        send(peers_.at(m), outcome);
+        outbox_.send(m, outcome);
 }
 
 /// After a restart.

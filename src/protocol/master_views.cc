@@ -46,7 +46,7 @@ void Master::begin_freeze(GroupId group_id, const std::string &why, const std::v
     group.sync.pulling = false;
     group.sync.awaiting.clear();
     for (const PeerId id : members)
-        send(peers_.at(id), wire::Freeze{group.freeze->id, why, absent});
+        outbox_.send(id, wire::Freeze{group.freeze->id, why, absent});
 }
 
 /// No call is carried over that a member has given up, even if the freeze began for another reason.
@@ -160,12 +160,12 @@ void Master::publish_view(const std::set<GroupId> &changed, const std::map<Group
         wire::View view = view_of(groups_.at(peer.group));
         if (!changed.contains(peer.group)) view.ended = {};
         view.why = why;
-        send(peer, std::move(view));
+        outbox_.send(peer.id, std::move(view));
     }
     for (const GroupId id : changed)
         update_graph(id);
-    log(LogLevel::info, "view " + std::to_string(view_.value) + ": " + std::to_string(member_count()) + " members; " + why,
-        Event::view);
+    outbox_.log(LogLevel::info,
+                "view " + std::to_string(view_.value) + ": " + std::to_string(member_count()) + " members; " + why, Event::view);
 }
 
 std::vector<wire::GroupSize> Master::group_sizes() const {

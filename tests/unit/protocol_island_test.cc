@@ -220,8 +220,9 @@ TEST_F(IslandTest, IslandSurvivesARestartOfTheMaster) {
     MasterOptions options;
     options.journal = true;
     options.recovery_window = 3s;
-    master_ = Master(
-        options, [] { return Secret{}; }, *read);
+    std::destroy_at(&master_);
+    std::construct_at(
+        &master_, options, [] { return Secret{}; }, *read);
     step(MasterTick{});
     for (const std::uint64_t id : {1, 2, 3}) {  // peer 4 does not come back
         const ConnId conn = connect();
