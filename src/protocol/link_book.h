@@ -36,6 +36,9 @@ public:
     /// `mesh`: members of the largest group in which every two have a link.
     explicit LinkBook(std::size_t mesh = kMostMeshed) : mesh_(mesh) {}
 
+    /// A link that is down is tried again after this time.
+    static constexpr Duration kRetryAfter = std::chrono::minutes(1);
+
     enum class State { dialing, up, down };
     /// The progress of an attempt, or of a trial, between hosts that may be behind routers.
     struct Search {
@@ -111,7 +114,7 @@ public:
     bool end_trial(PeerId a, PeerId b, std::uint32_t attempt);
 
     /// Starts an attempt for every link that has been down for long enough.
-    std::vector<Attempt> retry_down(Time now, Duration long_enough = std::chrono::minutes(1));
+    std::vector<Attempt> retry_down(Time now, Duration long_enough = kRetryAfter);
     /// Starts an attempt for a link that went down before `freeze_began`. Each pair gets one per freeze, recorded in `retried`.
     std::optional<Attempt> reopen(PeerId a, PeerId b, Time freeze_began, std::set<Pair> &retried);
     /// Does that for all links between two of `ids`, which are in ascending order.

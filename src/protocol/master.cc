@@ -21,14 +21,17 @@ constexpr int kLatePerAverage = 4;  ///< heartbeats can be this many times later
 constexpr int kReconnectHeartbeats = 6;
 constexpr std::size_t kMaxUnacknowledged = 65536;  ///< messages to a peer behind a router
 
+/// Members can have received numbers of the last process, so each process of a run has a range of its own.
+std::uint64_t first_number(const std::optional<Record> &record) { return ((record ? record->starts : 0) << 32U) + 1; }
+
 }  // namespace
 
 Master::Master(const MasterOptions &options, std::function<Secret()> random, const std::optional<Record> &record)
-    : options_(options), random_(std::move(random)), run_(random_()), links_(options.links.mesh), changed_(true) {
+    : options_(options), random_(std::move(random)), run_(random_()),
+      links_(options_, outbox_, relays_, std::ref(random_), first_number(record)), next_freeze_(first_number(record)),
+      next_sync_(first_number(record)), changed_(true) {
     if (options.ends_when_empty) life_ = Life::unused;
     if (record) restore(*record);
-    // Members can have received numbers of the last process: each process has a range of its own.
-    next_freeze_ = next_sync_ = next_permit_ = (starts_ << 32) + 1;
     ++starts_;
 }
 
@@ -94,7 +97,7 @@ std::vector<Master::MemberInfo> Master::members() const {
 
 void Master::on_disconnected(const Disconnected &input) {
     new_connections_.remove(input.conn);
-    if (relays_.contains(input.conn)) return lose_relay(input.conn, input.why);
+    if (relays_.contains(input.conn)) return relays_.lose(input.conn, input.why);
     const auto known = outbox_.peer_at(input.conn);
     if (!known) return;
     const PeerId id = *known;
@@ -131,7 +134,7 @@ void Master::on_message(const Received &input) {
         if (refuse_if_behind(peer, input.message)) return;
         return recovery_ ? during_recovery(peer, input.message) : on_peer_message(peer, input.message);
     }
-    if (const auto relay = relays_.find(input.conn); relay != relays_.end()) relay->second.last_heard = now_;
+    relays_.hear(now_, input.conn);
     if (!new_connections_.contains(input.conn)) return;  // a relay, or the connection is being closed
     if (const auto *offer = std::get_if<wire::OfferRelay>(&input.message)) return on_relay(input.conn, *offer);
     if (const auto *hello = std::get_if<wire::Hello>(&input.message)) return on_hello(input.conn, *hello);
@@ -177,8 +180,8 @@ void Master::on(Peer &peer, const wire::Leave &) { remove(peer.id, pcclSuccess, 
 /// Makes a new connection that of the peer.
 void Master::attach(Peer &peer, ConnId conn, const wire::Hello &hello) {
     outbox_.attach(peer.id, conn);
-    peer.location = {hello.advertised, new_connections_.origin_of(conn), hello.reach};
-    peer.address = peer.location.address();
+    links_.relocate(peer.id, {hello.advertised, new_connections_.origin_of(conn), hello.reach});
+    peer.address = location_of(peer.id).address();
     peer.last_heard = now_;
     peer.returns_by.reset();
     peer.reconnects = false;
@@ -193,7 +196,8 @@ void Master::on_hello(ConnId conn, const wire::Hello &hello) {
     if (peers_.size() >= wire::kMaxPeers)
         return new_connections_.refuse(now_, conn, pcclMasterConnectionFailed, "the run is full");
     if (refuse_if_kept_out(conn, hello)) return;
-    const IpAddress machine = Location{hello.advertised, new_connections_.origin_of(conn), hello.reach}.machine();
+    const Location location{hello.advertised, new_connections_.origin_of(conn), hello.reach};
+    const IpAddress machine = location.machine();
     const auto rests = [&](const Departure &one) { return one.reason == Departure::Reason::resting && one.machine == machine; };
     if (!closed_.empty() && std::ranges::none_of(departures_.all(), rests))
         return new_connections_.refuse(now_, conn, pcclMasterConnectionFailed, closed_);
@@ -208,12 +212,12 @@ void Master::on_hello(ConnId conn, const wire::Hello &hello) {
     peer.id = PeerId{next_peer_++};
     peer.group = hello.group;
     peer.secret = random_();
-    peer.lanes = std::min<std::uint32_t>(hello.lanes, wire::kMaxLanes);
     peer.island = hello.island;
     peer.island_peers = hello.island_peers;
-    peer.site = hello.site;
     peer.joined = now_;
     outbox_.add(peer.id);
+    const auto partners =
+        links_.add(peer.id, {hello.group, location, std::min<std::uint32_t>(hello.lanes, wire::kMaxLanes), hello.site});
     attach(peer, conn, hello);
     const PeerId id = peer.id;
     calls_.add(id, peer.group, Call::connect, now_);
@@ -229,13 +233,13 @@ void Master::on_hello(ConnId conn, const wire::Hello &hello) {
                 to_string(id) + " (group " + std::to_string(newcomer.group.value) + ", " + pccl::to_string(newcomer.address) +
                     ") wants to join",
                 Event::joined, id);
-    for (const PeerId other : plan_of(newcomer.group).add(id, newcomer.location.host()))
-        open_link(links_.open(other, id, id));
+    for (const PeerId other : partners)
+        links_.open(now_, other, id, id);
     newcomers_changed();
 }
 
 void Master::welcome(Peer &peer, bool continued) {
-    const bool keeps = peer.location.hidden() || (peer.fixed.size != 0 && !peer.location.reach.beside_master);
+    const bool keeps = location_of(peer.id).hidden() || (peer.fixed.size != 0 && !location_of(peer.id).reach.beside_master);
     auto &replay = outbox_.replay_of(peer.id);
     if (!continued) replay = keeps ? std::optional(Replay<wire::ToPeer>()) : std::nullopt;
     const auto ms = [](Duration d) { return static_cast<std::uint32_t>(d.count() / 1000); };
@@ -279,7 +283,7 @@ void Master::send_heartbeats() {
         const bool is_paused = now_ - peer.clock_arrived >= kHeartbeatsOfPause * options_.heartbeat_interval;
         if (peer.fixed.size == 0 || is_paused) send_heartbeat(peer);
     }
-    watch_relays();
+    relays_.watch(now_);
     new_connections_.send_heartbeats_to_postponed();
 }
 
@@ -315,7 +319,7 @@ void Master::on_tick() {
         next_heartbeat_ = now_ + options_.heartbeat_interval;
         send_heartbeats();
         diagnose();
-        if (!recovery_) begin_trials();
+        if (!recovery_) links_.begin_trials(now_);
     }
     if (recovery_) return;
     if (serves_fixed_groups()) excuse_suspended_groups();
@@ -325,11 +329,9 @@ void Master::on_tick() {
     refuse_unreachable();
     refuse_incomplete_islands();
     const bool needs_links = serves_fixed_groups() && any_frozen();  // see awaits_links()
-    for (const auto &attempt : needs_links ? links_.retry_down(now_, options_.heartbeat_interval) : links_.retry_down(now_))
-        open_link(attempt);
+    links_.retry_down(now_, needs_links ? options_.heartbeat_interval : LinkBook::kRetryAfter);
     if (changes_due_ && now_ >= *changes_due_) pursue_changes();
-    link_queue_.expire(now_);
-    begin_attempts();
+    links_.advance(now_);
     if (probing_.expire(now_))
         outbox_.log(LogLevel::warn, "bandwidth probes did not end in time; the ring is chosen without them");
 }
@@ -369,12 +371,7 @@ void Master::remove(PeerId id, pcclResult_t code, const std::string &why, Loss l
         gone.push_back(forget(other, island_removal_code(gone.front().member, code),
                               to_string(other) + " was removed with its island: " + why));
     }
-    std::vector<LinkPlan::Pair> pairs;
-    for (const Peer &peer : gone) {
-        std::ranges::copy(plan_of(peer.group).remove(peer.id), std::back_inserter(pairs));
-        if (plan_of(peer.group).size() == 0) plans_.erase(peer.group);
-    }
-    open_missing(pairs);
+    links_.replace_removed(now_);
     for (const Peer &peer : gone) {
         note_absence(peer, loss);
         if (peer.member && peer.fixed.size != 0 && code == pcclSuccess) ++groups_.at(peer.group).left;
@@ -398,14 +395,10 @@ Master::Peer Master::forget(PeerId id, pcclResult_t code, const std::string &why
     reports_.forget(id);
     if (account_.lose(id, why)) log_outcome();
     rates_.forget(id);
-    for (const auto &[conn, relay] : relays_)
-        outbox_.send(conn, wire::CloseLink{id});
+    relays_.close_links_of(id);
     calls_.remove(id);
     islands_.remove(id);
-    for (const PeerId other : links_.remove(id)) {
-        link_queue_.end(id, other, now_);
-        outbox_.send(other, wire::CloseLink{id});
-    }
+    links_.remove(now_, id);
     changed_ = changed_ || peer.member;
     has_news_ = true;
     return peer;
@@ -415,6 +408,7 @@ void Master::admit(Peer &peer) {
     peer.member = true;
     peer.ready = false;
     islands_.admit(peer.id);
+    links_.admit(peer.id);
     const auto trains = [&](const auto &entry) { return entry.second.group == peer.group && entry.second.heir; };
     if (!memory_.runs().empty()) tell(peer, news_for_joining(peer, std::ranges::any_of(peers_, trains)));
 }
@@ -493,12 +487,6 @@ std::size_t Master::member_count() const {
 void Master::check_invariants() const {
     outbox_.check_invariants();
     links_.check_invariants();
-    std::size_t planned = 0;
-    for (const auto &[id, plan] : plans_) {
-        plan.check_invariants();
-        planned += plan.size();
-    }
-    PCCL_ASSERT(planned == peers_.size());
     islands_.check_invariants();
     calls_.check_invariants();
     probing_.check_invariants();
@@ -507,6 +495,7 @@ void Master::check_invariants() const {
     std::map<GroupId, std::set<PeerId>> members;
     for (const auto &[id, peer] : peers_) {
         PCCL_ASSERT(peer.id == id && id.value < next_peer_);
+        PCCL_ASSERT(links_.contains(id) && links_.end_of(id).is_member == peer.member);
         // A member of the last process can be without a connection until the recovery window ends, and so can a peer behind a
         // router.
         PCCL_ASSERT(outbox_.is_reachable(id) || (peer.member && recovery_));
@@ -515,8 +504,6 @@ void Master::check_invariants() const {
         PCCL_ASSERT((calls_.of(id).call == Call::connect) == !peer.member);
         if (peer.member) members[peer.group].insert(id);
     }
-    for (const auto &[ids, link] : links_.all())
-        PCCL_ASSERT(peers_.contains(ids.first) && peers_.contains(ids.second));
     PCCL_ASSERT(members.size() == groups_.size());
     for (const auto &[id, group] : groups_) {
         PCCL_ASSERT(members.contains(id));
@@ -524,8 +511,8 @@ void Master::check_invariants() const {
         PCCL_ASSERT(!group.freeze || group.freeze->id < next_freeze_);
         PCCL_ASSERT(group.sync.id < next_sync_);
         PCCL_ASSERT(!group.freeze || !group.sync.pulling);
-        const std::set<PeerId> ring(group.ring.begin(), group.ring.end());
-        PCCL_ASSERT(ring.size() == group.ring.size() && std::ranges::includes(ring, members[id]));
+        const std::set<PeerId> ring(group.layout.ring.begin(), group.layout.ring.end());
+        PCCL_ASSERT(ring.size() == group.layout.ring.size() && std::ranges::includes(ring, members[id]));
         // A ring with a lost member is in effect until the freeze ends. A restarted master begins the freeze when it has
         // recovered.
         if (!group.freeze && !recovery_) PCCL_ASSERT(ring == members[id]);

@@ -24,16 +24,13 @@
 #include "base/time.h"
 #include "protocol/absentees.h"
 #include "protocol/call_board.h"
-#include "protocol/candidates.h"
 #include "protocol/carry.h"
 #include "protocol/diagnosis.h"
 #include "protocol/election.h"
 #include "protocol/islands.h"
 #include "protocol/learned_rates.h"
 #include "protocol/life.h"
-#include "protocol/link_book.h"
-#include "protocol/link_plan.h"
-#include "protocol/link_queue.h"
+#include "protocol/link_maker.h"
 #include "protocol/master_io.h"
 #include "protocol/new_connections.h"
 #include "protocol/order_account.h"
@@ -43,6 +40,8 @@
 #include "protocol/questions.h"
 #include "protocol/record.h"
 #include "protocol/recovery.h"
+#include "protocol/relay_pool.h"
+#include "protocol/ring_layout.h"
 #include "protocol/run_status.h"
 #include "protocol/status/waits.h"
 #include "protocol/tag_round.h"
@@ -97,9 +96,7 @@ private:
         GroupId group;
         Secret secret{};
         SocketAddress address;
-        Location location;
         bool reconnects = false;  ///< it has announced the end of its connection
-        std::uint32_t lanes = 0;
         bool member = false;
         bool fits = false;                           ///< newcomers: some ring includes it
         bool ready = false;                          ///< newcomers: it can be admitted now, with its island
@@ -108,13 +105,11 @@ private:
         std::uint64_t island = 0;                    ///< as in wire::Hello
         std::uint32_t island_peers = 0;
         std::string cut;                 ///< as in wire::Hello, until its training ends
-        std::uint64_t site = 0;          ///< as in wire::Hello
         wire::FixedGroup fixed;          ///< as in wire::Hello
         Time joined;                     ///< when it came, or came back to a restarted master
         Time last_heard;                 ///< when bytes last arrived from it
         std::optional<Time> returns_by;  ///< set while it has a short time to replace a broken connection
         wire::OfferState offer;          ///< valid while its call is sync_shared_state
-        bool proves_links = false;       ///< it can be behind a tunnel that drops large packets
         Time pulls_since;                ///< when it got its last SyncPlan with tensors
         std::uint64_t clock_us = 0;      ///< of its last heartbeat
         Time clock_arrived;
@@ -161,12 +156,6 @@ private:
         Time rested_at;   ///< no look at the rates before this time
         Duration retry{}, rest{};
     };
-    struct Relay {
-        SocketAddress address;  ///< for people
-        Time last_heard;
-        wire::OfferRelay offer;
-        IpAddress seen;
-    };
     struct SyncState {
         bool pulling = false;
         std::uint64_t id = 0;
@@ -183,15 +172,11 @@ private:
     };
     struct Group {
         ViewNumber epoch;
-        std::vector<PeerId> ring;
-        bool full_mesh = false;
-        wire::PathFacts path;
-        std::vector<std::uint32_t> tree;  ///< as in wire::View
-        Places places;                    ///< as in wire::View
-        wire::EpochOutcome ended;         ///< as in the view that began the epoch
-        std::string why;                  ///< as in that view
-        std::uint32_t left = 0;           ///< as in wire::View
-        wire::CallOutcome outcome;        ///< of the last synchronization
+        RingLayout layout;
+        wire::EpochOutcome ended;   ///< as in the view that began the epoch
+        std::string why;            ///< as in that view
+        std::uint32_t left = 0;     ///< as in wire::View
+        wire::CallOutcome outcome;  ///< of the last synchronization
         std::optional<FreezeState> freeze;
         std::set<OpId> failed;  ///< failed operations of this epoch
         TagCounts tags;         ///< of this epoch
@@ -256,20 +241,16 @@ private:
     GroupKnowledge apply_group_knowledge(Group &group, const RecoveryReports &reports);
     void resume_freeze(GroupId id, Group &group, const RecoveryReports &reports);
     void catch_up(const Peer &peer, const wire::RecoveryReport &report, const GroupKnowledge &known);
-    void resume_links(GroupId id, const RecoveryReports &reports);
     void remove_missing(const Recovery &recovery, const RecoveryReports &reports);
 
     // master_links.cc: links between peers, and newcomers that fit into a ring
-    void open_link(const LinkBook::Attempt &attempt);
-    void begin_attempts();
-    void open_missing(const std::vector<LinkPlan::Pair> &pairs);
-    bool link_more(const std::vector<PeerId> &ids);
+    void on_relay(ConnId conn, const wire::OfferRelay &offer);
     void on(Peer &peer, const wire::LinkReport &report);
-    void on(Peer &peer, const wire::RequestLink &request);
+    void on(Peer &peer, const wire::RequestLink &request) { links_.on_request(now_, peer.id, request); }
+    void on(Peer &peer, const wire::PunchOffer &offer) { links_.on_punch_offer(peer.id, offer); }
+    void on(Peer &peer, const wire::NeedRelay &need) { links_.on_need_relay(peer.id, need); }
     void on(Peer &peer, const wire::CatchUp &state);
-    std::set<LinkBook::Pair> links_in_use(const Group &group) const;
-    void close_idle_links(const std::set<GroupId> &quiet);
-    LinkPlan &plan_of(GroupId id) { return plans_.try_emplace(id, options_.links).first->second; }
+    void renew_link(PeerId a, PeerId b);
     void refresh_ready();
     void fit_newcomers(const std::set<PeerId> &absent);
     void fit_some(const std::vector<PeerId> &members, const std::vector<PeerId> &newcomers);
@@ -281,26 +262,6 @@ private:
     Places places_of(const std::vector<PeerId> &ids, bool with_learned = true) const;
     std::optional<std::vector<PeerId>> best_ring(const std::vector<PeerId> &ids, std::vector<PeerId> *left_out = nullptr) const;
     void set_ring(Group &group, const std::vector<PeerId> &ring);
-
-    // master_paths.cc: paths between peers behind routers
-    bool lacks_relay(const Peer &a, const Peer &b) const;
-    void order_link(const LinkBook::Attempt &attempt);
-    void on(Peer &peer, const wire::PunchOffer &offer);
-    void on(Peer &peer, const wire::NeedRelay &need);
-    void on_relay(ConnId conn, const wire::OfferRelay &offer);
-    std::string relay_name(ConnId conn) const;
-    void lose_relay(ConnId conn, const std::string &why);
-    void watch_relays();
-    PathMemory::Relays relay_numbers() const;
-    ConnId choose_relay(const LinkBook::Pair &pair) const;
-    void order_relay(const LinkBook::Pair &pair);
-    void begin_trials();
-    void on_trial(const Peer &peer, const wire::LinkReport &report);
-    void note_silence(const Peer &peer, const wire::LinkReport &report);
-    void prove_links(Peer &a, Peer &b);
-    void renew_link(PeerId a, PeerId b);
-    void choose_network(const Peer &peer, const wire::LinkRate &rate);
-    std::string failed_paths(PeerId id) const;
 
     // master_changes.cc: a new view between two operations
     void on(Peer &peer, const wire::LinkRate &rate);
@@ -320,7 +281,6 @@ private:
     void member_lost(GroupId group, PeerId id, const std::string &why);
     void on(Peer &peer, const wire::Frozen &frozen);
     bool try_install(GroupId id, Group &group);
-    bool retry_given_up(const std::vector<PeerId> &ids, FreezeState &freeze);
     static wire::EpochOutcome end_calls_of(const FreezeState &freeze, const std::vector<PeerId> &ring);
     void publish_view(const std::set<GroupId> &changed, const std::map<GroupId, wire::EpochOutcome> &ended,
                       const std::string &why);
@@ -444,6 +404,7 @@ private:
     void on(Peer &peer, const wire::NewsSeen &seen);
 
     Peer *member(PeerId id);
+    const Location &location_of(PeerId id) const { return links_.end_of(id).location; }
     std::vector<PeerId> members_of(GroupId group) const;
     std::size_t member_count() const;
 
@@ -455,19 +416,15 @@ private:
 
     Outbox outbox_;
     NewConnections new_connections_{outbox_};
+    RelayPool relays_{options_, outbox_};
+    LinkMaker links_;
     std::map<PeerId, Peer> peers_;
     std::map<GroupId, std::set<PeerId>> forming_;  ///< the newcomers of fixed groups; no set is empty
-    std::map<GroupId, LinkPlan> plans_;            ///< of all in peers_
-    LinkBook links_;                               ///< only of pairs in peers_
-    LinkQueue link_queue_;                         ///< of attempts in `links_`
-    Time next_look_at_links_;                      ///< for idle ones
     LearnedRates rates_;                           ///< only of members
-    std::map<ConnId, Relay> relays_;
-    std::uint64_t next_permit_ = 1;
-    std::optional<Time> changes_due_;  ///< pursue_changes() must run then
-    Islands islands_;                  ///< of all in peers_ that have an island
-    CallBoard calls_;                  ///< of all in peers_
-    Questions questions_;              ///< of this generation
+    std::optional<Time> changes_due_;              ///< pursue_changes() must run then
+    Islands islands_;                              ///< of all in peers_ that have an island
+    CallBoard calls_;                              ///< of all in peers_
+    Questions questions_;                          ///< of this generation
     Probing probing_;
     RunMemory memory_;
     bool has_news_ = false;            ///< tell_news() is due, as it is with `changed_`
@@ -479,8 +436,8 @@ private:
     } published_;                       ///< sent to all groups with view_
     std::uint64_t next_peer_ = 1;       ///< larger than every id in peers_; <= reserved_peers_
     std::uint64_t reserved_peers_ = 1;  ///< ids below this can have been given, as far as the journal knows
-    std::uint64_t next_freeze_ = 1;     ///< larger than every FreezeState::id
-    std::uint64_t next_sync_ = 1;       ///< larger than every SyncState::id
+    std::uint64_t next_freeze_;         ///< larger than every FreezeState::id
+    std::uint64_t next_sync_;           ///< larger than every SyncState::id
     std::uint64_t generation_ = 1;
     Diagnosis diagnosis_;
     PeerReports reports_;  ///< only of peers in peers_

@@ -60,7 +60,7 @@ bool Master::try_update() {
     }
     // The group can have shrunk to the size of a mesh, or a pair can have found a way to each other.
     for (const auto &[id, group] : groups_) {
-        if (!group.full_mesh && links_.full_mesh(group.ring)) grown.insert(id);
+        if (!group.layout.full_mesh && links_.book().full_mesh(group.layout.ring)) grown.insert(id);
     }
     new_generation();
     decide_run(Call::update_topology, pcclSuccess, "");
@@ -69,10 +69,10 @@ bool Master::try_update() {
         const auto ids = members_of(id);
         set_ring(group, best_ring(ids).value_or(ids));  // refresh_ready() made sure that a ring exists
     }
-    std::set<GroupId> all;
+    std::map<GroupId, const RingLayout *> quiet;
     for (const auto &[id, group] : groups_)
-        all.insert(id);
-    close_idle_links(all);
+        quiet[id] = &group.layout;
+    changed_ |= links_.close_idle(now_, quiet);  // a master that restarts must not wait for a closed link
     if (!grown.empty()) publish_view(grown, {}, names.empty() ? "every two members have a link now" : names + " joined");
     for (auto &[id, peer] : peers_) {
         if (peer.member) call_done(peer, pcclSuccess, "", run_outcome_.decision);

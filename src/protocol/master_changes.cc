@@ -33,16 +33,17 @@ void Master::on(Peer &peer, const wire::LinkRate &rate) {
         rates_.forget(peer.id);
         Group &group = groups_.at(peer.group);
         group.change.has_new_rates = false;
-        group.change.sites = rates_differ(group) || best_ring(members_of(peer.group)).value_or(group.ring) != group.ring;
+        group.change.sites =
+            rates_differ(group) || best_ring(members_of(peer.group)).value_or(group.layout.ring) != group.layout.ring;
         look_for_changes(now_);
     }
-    if (!peer.member || !member(rate.to) || !links_.is_up(peer.id, rate.to) || rate.kbit_per_s == 0) return;
+    if (!peer.member || !member(rate.to) || !links_.book().is_up(peer.id, rate.to) || rate.kbit_per_s == 0) return;
     rates_.report(now_, peer.id, rate.to, rate.kbit_per_s / 1000.0, rate.is_limit);
     outbox_.log(LogLevel::debug, to_string(peer.id) + " has reached " + std::to_string(rate.kbit_per_s / 1000) + " Mbit/s to " +
                                      to_string(rate.to) + (rate.is_limit ? ", which is its limit" : ""));
     groups_.at(peer.group).change.has_new_rates = true;
     look_for_changes(now_ + kGatherRates);
-    choose_network(peer, rate);
+    if (links_.on_rate(peer.id, rate)) renew_link(peer.id, rate.to);
 }
 
 bool Master::learns(const std::vector<PeerId> &ids) const {
@@ -52,7 +53,7 @@ bool Master::learns(const std::vector<PeerId> &ids) const {
 /// Probes come first. Learned rates are only lower bounds, so they replace the assumed ones only where the choice of the
 /// algorithm depends on them.
 wire::PathFacts Master::path_of(const std::vector<PeerId> &ring, const Places &places) const {
-    const wire::PathFacts probed = links_.path_facts(ring, places);
+    const wire::PathFacts probed = links_.book().path_facts(ring, places);
     wire::PathFacts learned = probed;
     if (probed.mbit_per_s > 0 || places.sites.empty() || !learns(ring) || !rates_.describe(ring, places, learned)) return probed;
     return inside_factor(learned) < kMuchFaster || places.sites != places_of(ring, false).sites ? learned : probed;
@@ -60,11 +61,12 @@ wire::PathFacts Master::path_of(const std::vector<PeerId> &ring, const Places &p
 
 bool Master::rates_differ(const Group &group) const {
     const auto is_present = [this](PeerId id) { return peers_.contains(id); };
-    if (!learns(group.ring) && (group.places.sites.empty() || !std::ranges::all_of(group.ring, is_present))) return false;
-    const Places places = places_of(group.ring);
-    if (places.sites != group.places.sites) return true;
-    if (learns(group.ring) && rates_.knows_better_ring(group.ring, places, links_, now_)) return true;
-    const double ratio = inside_factor(path_of(group.ring, places)) / inside_factor(group.path);
+    if (!learns(group.layout.ring) && (group.layout.places.sites.empty() || !std::ranges::all_of(group.layout.ring, is_present)))
+        return false;
+    const Places places = places_of(group.layout.ring);
+    if (places.sites != group.layout.places.sites) return true;
+    if (learns(group.layout.ring) && rates_.knows_better_ring(group.layout.ring, places, links_.book(), now_)) return true;
+    const double ratio = inside_factor(path_of(group.layout.ring, places)) / inside_factor(group.layout.path);
     return ratio >= 2 || ratio <= 0.5;
 }
 
@@ -91,7 +93,7 @@ void Master::pursue_changes() {
             look_for_changes(change.not_before);
             continue;
         }
-        const std::set<PeerId> members(group.ring.begin(), group.ring.end());
+        const std::set<PeerId> members(group.layout.ring.begin(), group.layout.ring.end());
         change.pause = PauseState{next_freeze_++, now_ + kAnswerLimit, members, members, 0};
         look_for_changes(change.pause->answer_by);
         for (const PeerId member : members)
@@ -121,7 +123,7 @@ void Master::on(Peer &peer, const wire::Paused &answer) {
     if (!pause.working.empty()) return;
     change.retry = {};
     if (change.sites) {
-        const bool is_trial = rates_.knows_better_ring(group.ring, places_of(group.ring), links_, now_);
+        const bool is_trial = rates_.knows_better_ring(group.layout.ring, places_of(group.layout.ring), links_.book(), now_);
         change.rest = std::clamp<Duration>((is_trial ? 1 : 2) * change.rest, kFirstRest, kLongestRest);
         change.rested_at = now_ + change.rest;
     }
@@ -131,14 +133,18 @@ void Master::on(Peer &peer, const wire::Paused &answer) {
 /// All members are frozen. False: the view waits for links that are made again.
 bool Master::renew_links(Group &group) {
     for (const auto &[a, b] : std::exchange(group.freeze->silent, {})) {
-        if (member(a) && member(b)) prove_links(peers_.at(a), peers_.at(b));  // both have answered, so the path is at fault
+        if (!member(a) || !member(b)) continue;
+        // Both have answered, so the path is at fault.
+        for (const auto &[first, second] : links_.prove_links(now_, a, b))
+            renew_link(first, second);
     }
     for (const auto &[a, b] : std::exchange(group.change.links, {})) {
-        if (!links_.is_up(a, b)) continue;
-        open_link(links_.open(a, b, a));
+        if (!links_.book().is_up(a, b)) continue;
+        links_.open(now_, a, b, a);
         group.freeze->renewed.emplace(a, b);
     }
-    return std::ranges::all_of(group.freeze->renewed, [&](const auto &pair) { return links_.settled(pair.first, pair.second); });
+    return std::ranges::all_of(group.freeze->renewed,
+                               [&](const auto &pair) { return links_.book().settled(pair.first, pair.second); });
 }
 
 }  // namespace pccl::protocol

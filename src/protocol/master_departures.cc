@@ -15,7 +15,7 @@ void Master::note_departure(const Peer &peer, pcclResult_t code) {
                                                   : report.leaving    ? Reason::preempted
                                                                       : Reason::left);
     if (peer.heir) note_end_of_trainer(peer.group, reason == Reason::left);
-    if (peer.member || peer.departure) departures_.add({peer.id, peer.location.machine(), report.name, reason, now_});
+    if (peer.member || peer.departure) departures_.add({peer.id, location_of(peer.id).machine(), report.name, reason, now_});
 }
 
 void Master::note_end_of_trainer(GroupId group, bool by_program) {

@@ -37,9 +37,9 @@ bool Master::admit_fixed() {
         if (waiting.size() < size || groups_.contains(id)) continue;
         std::vector<PeerId> ids(waiting.begin(), waiting.end()), left_out;
         ids.resize(size);
-        if (!links_.all_settled(ids)) continue;
+        if (!links_.book().all_settled(ids)) continue;
         const auto ring = best_ring(ids, &left_out);
-        if (!ring && link_more(left_out)) continue;
+        if (!ring && links_.link_more(now_, left_out)) continue;
         if (!ring) {
             const std::string why = why_no_ring(ids);
             for (const PeerId peer : ids)
@@ -64,7 +64,7 @@ bool Master::admit_fixed() {
 std::string Master::why_no_ring(const std::vector<PeerId> &ids) const {
     std::string why = "too few ranks reach one another. Check their firewalls, or start the master with --relay";
     for (const PeerId id : ids) {
-        for (const auto &[other, link] : links_.of(id)) {
+        for (const auto &[other, link] : links_.book().of(id)) {
             if (other < id || link->state != LinkBook::State::down || why.size() > wire::kMaxText / 2) continue;
             why += "; no link between " + label(reports_, id) + " and " + label(reports_, other) + " (" + link->why + ")";
         }
@@ -82,7 +82,7 @@ bool Master::awaits_links(const std::vector<PeerId> &members, const FreezeState 
     const auto is_broken = [&](const auto &entry) {
         return entry.second->state != LinkBook::State::up && entry.second->broke_at >= freeze.since;
     };
-    return std::ranges::any_of(members, [&](PeerId id) { return std::ranges::any_of(links_.of(id), is_broken); });
+    return std::ranges::any_of(members, [&](PeerId id) { return std::ranges::any_of(links_.book().of(id), is_broken); });
 }
 
 /// A lost process is a peer in each of its groups, and these are noticed one by one. So a loss is new only if its peer has joined

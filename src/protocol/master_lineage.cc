@@ -33,7 +33,8 @@ std::uint32_t Master::awaited_lineage(GroupId id, const std::vector<Ballot> &bal
     changed_ |= memory_.absentees.drop([&](const Heir &heir) {
         const auto has_its_port = [&](const Ballot &ballot) {
             const Peer &peer = peers_.at(ballot.peer);
-            return peer.location.reach.host == heir.host && peer.location.reach.port == heir.port && peer.address == heir.address;
+            return location_of(peer.id).reach.host == heir.host && location_of(peer.id).reach.port == heir.port &&
+                   peer.address == heir.address;
         };
         if (heir.group != id || heir.host == 0) return false;
         return std::ranges::any_of(ballots, has_its_port) ||
@@ -144,7 +145,8 @@ void Master::note_heirs(GroupId id, const std::vector<PeerId> &members) {
         founds = founds && claim.standing != Standing::member;
         if (!peer.heir && peer.departure != Departure::Reason::drained) peer.departure.reset();  // of an earlier training
         peer.heir.reset();
-        if (lineage != 0) peer.heir = Heir{member, id, lineage, peer.address, peer.location.reach.host, peer.location.reach.port};
+        if (lineage != 0)
+            peer.heir = Heir{member, id, lineage, peer.address, location_of(peer.id).reach.host, location_of(peer.id).reach.port};
     }
     if (lineage == 0) return;
     state.lineage = agreed;

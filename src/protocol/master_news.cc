@@ -54,7 +54,7 @@ void Master::tell_news() {
         news.receipts = peer.receipts;
         news.is_quiet = peer.heir && is_quiet;
         news.must_serve = peer.heir && unserved.erase(peer.group) != 0;
-        news.has_ready = peer.heir && newcomer_ready_ && groups_.at(peer.group).ring.size() == 1;
+        news.has_ready = peer.heir && newcomer_ready_ && groups_.at(peer.group).layout.ring.size() == 1;
         news.is_alone = news.must_serve && is_alone;
         tell(peer, news);
     }

@@ -73,14 +73,14 @@ void Master::log_progress(PeerId id, const wire::PeerReport &report) {
 }
 
 void Master::on_report(const Peer &peer, const wire::PeerReport &report) {
-    if (!reports_.has(peer.id)) departures_.note_return(peer.location.machine(), report.name);
+    if (!reports_.has(peer.id)) departures_.note_return(location_of(peer.id).machine(), report.name);
     log_progress(peer.id, report);
     // A peer that leaves writes its last checkpoint after the end of its loop.
     if ((peer.heir || peer.departure) && report.training.checkpoint == TrainingReport::Checkpoint::saved)
         memory_.saved(peer.group, report.training.checkpoint_step);
     reports_.report(now_, peer.id, peer.group, report);
     if (const auto group = groups_.find(peer.group); peer.member && group != groups_.end() && !recovery_) {
-        const std::vector<std::uint32_t> &sites = group->second.places.sites;
+        const std::vector<std::uint32_t> &sites = group->second.layout.places.sites;
         if (!sites.empty() && sites.size() <= options_.links.mesh && std::ranges::max(sites) + 1 < sites.size()) {
             group->second.change.has_new_rates = true;  // the round trips of the report can join two sites
             look_for_changes(now_ + options_.heartbeat_interval);

@@ -36,8 +36,8 @@ void Master::start_probing() {
     for (const auto &[id, group] : groups_)
         groups.push_back(members_of(id));
     probing_.start(groups, [&](PeerId from) {
-        auto others = links_.linked_to(from);
-        std::erase_if(others, [&](PeerId to) { return !member(to) || links_.bandwidth(from, to) > 0; });
+        auto others = links_.book().linked_to(from);
+        std::erase_if(others, [&](PeerId to) { return !member(to) || links_.book().bandwidth(from, to) > 0; });
         return others;
     });
 }
@@ -64,11 +64,12 @@ void Master::finish_probing() {
         if (!ring) continue;
         // With sites, the choice of an algorithm depends on the measurements even if the ring stays.
         const Places places = places_of(*ring);
-        const bool same_rates = places.sites.empty() || path_of(*ring, places) == group.path;
-        if (*ring == group.ring && places.sites == group.places.sites && same_rates) continue;
+        const bool same_rates = places.sites.empty() || path_of(*ring, places) == group.layout.path;
+        if (*ring == group.layout.ring && places.sites == group.layout.places.sites && same_rates) continue;
         set_ring(group, *ring);
         changed.insert(id);
-        why += " group " + std::to_string(id.value) + " (slowest link " + std::to_string(group.path.mbit_per_s) + " Mbit/s)";
+        why +=
+            " group " + std::to_string(id.value) + " (slowest link " + std::to_string(group.layout.path.mbit_per_s) + " Mbit/s)";
     }
     changed_ = true;  // the journal keeps the measurements
     decide_run(Call::optimize_topology, pcclSuccess, "");

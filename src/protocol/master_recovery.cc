@@ -36,8 +36,9 @@ Record Master::record() const {
     record.runs = memory_.runs();
     for (const auto &[id, peer] : peers_) {
         if (peer.member) {
+            const LinkEnd &end = links_.end_of(id);
             record.members.push_back(
-                {id, peer.group, peer.secret, peer.address, peer.lanes, peer.island, peer.island_peers, peer.site});
+                {id, peer.group, peer.secret, peer.address, end.lanes, peer.island, peer.island_peers, end.site});
         }
         if (peer.heir) record.heirs.push_back(*peer.heir);
     }
@@ -59,7 +60,7 @@ Record Master::record() const {
                                  graph_record(group),
                                  sync.history.lineage});
     }
-    for (const auto &[ids, link] : links_.all()) {
+    for (const auto &[ids, link] : links_.book().all()) {
         const bool measured = link.mbit_forth > 0 || link.mbit_back > 0;
         if (measured && peers_.at(ids.first).member && peers_.at(ids.second).member)
             record.paths.push_back({ids.first, ids.second, link.mbit_forth, link.mbit_back});
@@ -83,15 +84,15 @@ void Master::restore(const Record &record) {
         peer.id = known.id;
         peer.group = known.group;
         peer.secret = known.secret;
-        peer.address = peer.location.advertised = known.address;
-        peer.lanes = std::min<std::uint32_t>(known.lanes, wire::kMaxLanes);
+        peer.address = known.address;
         peer.island = known.island;
         peer.island_peers = known.island_peers;
-        peer.site = known.site;
         peer.member = true;
         outbox_.add(peer.id);
         calls_.add(peer.id, peer.group, Call::none, {});
-        (void)plan_of(peer.group).add(peer.id, peer.address.ip);
+        (void)links_.add(
+            peer.id,
+            {peer.group, {known.address, {}, {}}, std::min<std::uint32_t>(known.lanes, wire::kMaxLanes), known.site, true});
         islands_.add(peer.id, peer.group, peer.island, peer.island_peers);
         islands_.admit(peer.id);
         peers_.emplace(known.id, std::move(peer));
@@ -99,11 +100,11 @@ void Master::restore(const Record &record) {
     for (const GroupRecord &known : record.groups) {
         Group &group = groups_[known.id];
         group.epoch = known.view.epoch;
-        group.ring = known.view.ring;
-        group.full_mesh = known.view.full_mesh;
-        group.path = known.view.path;
-        group.tree = known.view.tree;
-        group.places = {known.view.sites, known.view.hosts};
+        group.layout.ring = known.view.ring;
+        group.layout.full_mesh = known.view.full_mesh;
+        group.layout.path = known.view.path;
+        group.layout.tree = known.view.tree;
+        group.layout.places = {known.view.sites, known.view.hosts};
         group.ended = known.view.ended;
         group.why = known.view.why;
         group.outcome = known.answer;
@@ -124,10 +125,8 @@ void Master::restore(const Record &record) {
         else
             memory_.absentees.add(heir, std::nullopt);
     }
-    for (const PathRecord &path : record.paths) {
-        if (path.first >= path.second || !member(path.first) || !member(path.second)) continue;
-        links_.restore_bandwidth(path.first, path.second, path.mbit_forth, path.mbit_back);
-    }
+    for (const PathRecord &path : record.paths)
+        links_.restore_bandwidth(path);
     if (!peers_.empty()) recovery_.emplace();
 }
 
@@ -185,10 +184,10 @@ bool Master::continue_connection(Peer &peer, ConnId conn, const wire::Resume &re
     outbox_.log(LogLevel::warn, to_string(peer.id) + " has a new connection through its router; its links are made again",
                 Event::remark, peer.id);
     const PeerId id = peer.id;  // renew_link() can remove a newcomer
-    const std::uint64_t host = peer.location.reach.host;
+    const std::uint64_t host = location_of(peer.id).reach.host;
     if (peer.member) end_pause(peer.group);
-    for (const PeerId other : links_.linked_to(id)) {
-        if (peers_.contains(other) && peers_.at(other).location.reach.host != host) renew_link(id, other);
+    for (const PeerId other : links_.book().linked_to(id)) {
+        if (peers_.contains(other) && location_of(other).reach.host != host) renew_link(id, other);
     }
     return true;
 }
@@ -247,7 +246,10 @@ void Master::finish_recovery() {
         resume_freeze(id, groups_.at(id), reports_of(id, reports));
         // Members whose answer to the freeze was invalid are removed now.
         std::erase_if(reports, [&](const auto &entry) { return !member(entry.first); });
-        if (groups_.contains(id)) resume_links(id, reports_of(id, reports));
+        if (!groups_.contains(id)) continue;
+        const Group &group = groups_.at(id);
+        const std::string broken = links_.resume(now_, id, group.layout, group.epoch, reports_of(id, reports));
+        if (!broken.empty()) begin_freeze(id, broken);
     }
 
     calls_.restart_clocks(now_);
@@ -273,7 +275,7 @@ void Master::remove_missing(const Recovery &recovery, const RecoveryReports &rep
     }
     for (const auto &[id, report] : reports) {
         for (const auto &link : report.links) {
-            if (missing.contains(link.other)) links_.add(id, link.other);  // so that the present peer is sent CloseLink
+            if (missing.contains(link.other)) links_.restore_pair(id, link.other);  // so that the present peer is sent CloseLink
         }
     }
     for (const PeerId id : missing) {
@@ -286,7 +288,7 @@ void Master::remove_missing(const Recovery &recovery, const RecoveryReports &rep
     }
     for (auto &[id, group] : groups_) {
         const auto members = members_of(id);
-        const std::set<PeerId> ring(group.ring.begin(), group.ring.end());
+        const std::set<PeerId> ring(group.layout.ring.begin(), group.layout.ring.end());
         if (ring != std::set<PeerId>(members.begin(), members.end()))
             begin_freeze(id, "a member was lost before the master ended");
     }
@@ -353,47 +355,6 @@ void Master::catch_up(const Peer &peer, const RecoveryReport &report, const Grou
     if (!outcome) return;
     if (auto *commit = std::get_if<wire::SyncCommit>(&*outcome)) commit->lineage = group.sync.history.lineage;
     outbox_.send(peer.id, std::move(*outcome));
-}
-
-/// Keeps the links that both ends report as up and opens the other planned ones again. If an operation may have used one of
-/// those, its epoch ends.
-void Master::resume_links(GroupId id, const RecoveryReports &reports) {
-    const Group &group = groups_.at(id);
-    const LinkPlan &plan = plan_of(id);
-    const auto in_use = links_in_use(group);
-    std::map<std::pair<PeerId, PeerId>, wire::KnownLink> links;  // as the first of the two reports it
-    std::set<LinkBook::Pair> pairs;
-    const auto add_pair = [&](PeerId a, PeerId b) {
-        if (a != b && reports.contains(a) && reports.contains(b)) pairs.insert(std::minmax(a, b));
-    };
-    for (const auto &[from, report] : reports) {
-        for (const PeerId other : plan.planned_with(from))
-            add_pair(from, other);
-        for (const auto &link : report.links) {
-            links.try_emplace({from, link.other}, link);
-            add_pair(from, link.other);
-        }
-    }
-    for (const auto &[a, b] : in_use)
-        add_pair(a, b);
-    const auto link_of = [&](PeerId from, PeerId to) {
-        const auto found = links.find({from, to});
-        return found == links.end() ? wire::KnownLink{} : found->second;
-    };
-    std::string broken;
-    for (const auto &[a, b] : pairs) {
-        const wire::KnownLink forth = link_of(a, b), back = link_of(b, a);
-        const auto has_broken = [](const wire::KnownLink &link) { return !link.up && link.round_trip_us > 0; };
-        const bool used = group.full_mesh || in_use.contains({a, b});
-        links_.restore(a, b, forth, back);
-        const bool up = links_.is_up(a, b);
-        if (!up) open_link(links_.open(a, b, a));
-        // A link that is up in an attempt of this epoch can have broken in this epoch before, and frames were lost then.
-        const bool whole = up && forth.epoch != group.epoch && back.epoch != group.epoch;
-        if ((used && !whole) || has_broken(forth) || has_broken(back))
-            broken = "the link between " + to_string(a) + " and " + to_string(b) + " broke while the master was away";
-    }
-    if (!broken.empty()) begin_freeze(id, broken);
 }
 
 }  // namespace pccl::protocol

@@ -7,8 +7,8 @@ namespace pccl::protocol {
 
 RunSnapshot Master::run_snapshot(Time now) const {
     using Stage = RunSnapshot::Stage;
-    RunSnapshot run{links_,     calls_, reports_, diagnosis_, now,
-                    snapshot(), run_,   view_,    closed_,    options_.remove_stragglers_after};
+    RunSnapshot run{links_.book(), calls_, reports_, diagnosis_, now,
+                    snapshot(),    run_,   view_,    closed_,    options_.remove_stragglers_after};
     if (recovery_) {
         const Duration left = recovery_->started() ? recovery_->deadline() - now_ : options_.recovery_window;
         run.recovery = RunSnapshot::Restart{{}, options_.recovery_window - left, left};
@@ -25,7 +25,7 @@ RunSnapshot Master::run_snapshot(Time now) const {
     }
     for (const auto &[id, group] : groups_) {
         RunSnapshot::Group &seen =
-            run.groups[id] = {group.epoch, group.ring, group.sync.revision, {}, group.sync.pulling, {}, {}};
+            run.groups[id] = {group.epoch, group.layout.ring, group.sync.revision, {}, group.sync.pulling, {}, {}};
         if (const auto &freeze = group.freeze)
             seen.freeze = RunSnapshot::Freeze{freeze->since, {freeze->awaiting.begin(), freeze->awaiting.end()}, freeze->why};
         for (const auto &entry : group.sync.awaiting)
@@ -33,8 +33,7 @@ RunSnapshot Master::run_snapshot(Time now) const {
         for (const auto &entry : group.sync.unplanned)
             seen.unplanned.push_back(entry.first);
     }
-    for (const auto &[conn, relay] : relays_)
-        run.relays.push_back(conn == kOwnRelay ? "master" : pccl::to_string(relay.address));
+    run.relays = relays_.addresses();
     if (probing_.outstanding()) {
         run.probes = RunSnapshot::Probes{{}, probing_.round()};
         for (const Probing::Probe &probe : probing_.outstanding_probes())

@@ -79,9 +79,9 @@ void Master::plan_pull(SyncState &sync, PeerId id, LinkBook::Trust trust) {
     const auto waiting = sync.unplanned.find(id);
     if (waiting == sync.unplanned.end()) return;
     Holders linked;
-    for (const auto &[other, link] : links_.of(id)) {
+    for (const auto &[other, link] : links_.book().of(id)) {
         const auto holder = sync.holders.find(other);
-        if (holder != sync.holders.end() && links_.usable(id, other, trust, now_)) linked.insert(*holder);
+        if (holder != sync.holders.end() && links_.book().usable(id, other, trust, now_)) linked.insert(*holder);
     }
     Receiver &receiver = waiting->second;
     std::vector<std::uint32_t> indices;
@@ -114,7 +114,7 @@ void Master::pass_on(SyncState &sync, const Peer &peer, const std::vector<std::u
     held.resize(sync.tensors);
     for (const std::uint32_t index : pulled)
         held[index] = true;
-    for (const auto &[other, link] : links_.of(peer.id))
+    for (const auto &[other, link] : links_.book().of(peer.id))
         plan_pull(sync, other, LinkBook::Trust::direct);
 }
 
@@ -144,18 +144,17 @@ bool Master::link_to_holders(const SyncState &sync) {
         const PeerId id = entry.first;  // before version 16, Clang cannot capture a structured binding
         for (const auto &tensor : entry.second.pull) {
             const auto is = [&](LinkBook::State state) {
-                return std::ranges::any_of(links_.of(id), [&](const auto &end) {
+                return std::ranges::any_of(links_.book().of(id), [&](const auto &end) {
                     return end.second->state == state && std::ranges::binary_search(holders[tensor.index], end.first);
                 });
             };
             waits = waits || is(LinkBook::State::dialing);
             if (is(LinkBook::State::up) || is(LinkBook::State::dialing)) continue;
             std::vector<PeerId> untried = holders[tensor.index];
-            std::erase_if(untried, [&](PeerId source) { return links_.find(id, source) != nullptr; });
+            std::erase_if(untried, [&](PeerId source) { return links_.book().find(id, source) != nullptr; });
             if (untried.empty()) continue;
             const PeerId source = untried[turn++ % untried.size()];
-            open_link(links_.open(id, source, id));
-            links_.want(id, source, now_);
+            links_.want(now_, id, source);
             waits = true;
         }
     }

@@ -105,17 +105,21 @@ bool Master::try_install(GroupId id, Group &group) {
     std::vector<PeerId> left_out;
     const auto ring = best_ring(ids, &left_out);
     if (!ring) {
-        if (!links_.all_settled(ids)) return false;  // a link is being made; its report will come
-        if (retry_given_up(ids, *group.freeze) || link_more(left_out)) return false;
+        if (!links_.book().all_settled(ids)) return false;  // a link is being made; its report will come
+        // Before a member is removed, every link that is down gets one more attempt, because the cause can be gone.
+        if (links_.reopen_all(now_, ids, group.freeze->since, group.freeze->retried) || links_.link_more(now_, left_out))
+            return false;
         // No ring exists: remove the member with the fewest links, the newest among equals.
         const auto &worse = left_out.empty() ? ids : left_out;
         const auto links = [&](PeerId a) {
-            return std::ranges::count_if(links_.linked_to(a), [&](PeerId b) { return std::ranges::binary_search(ids, b); });
+            return std::ranges::count_if(links_.book().linked_to(a),
+                                         [&](PeerId b) { return std::ranges::binary_search(ids, b); });
         };
         const PeerId worst =
             *std::ranges::min_element(worse, [&](PeerId a, PeerId b) { return std::pair(links(a), b) < std::pair(links(b), a); });
         remove(worst, pcclRankConnectionFailed,
-               to_string(worst) + " was removed: its links to other peers broke and no ring includes it" + failed_paths(worst),
+               to_string(worst) + " was removed: its links to other peers broke and no ring includes it" +
+                   links_.failed_paths(worst),
                Loss::cut_off);
         return true;
     }
@@ -123,19 +127,10 @@ bool Master::try_install(GroupId id, Group &group) {
     wire::EpochOutcome ended = end_calls_of(*group.freeze, *ring);
     const std::string why = group.freeze->why;
     group.freeze.reset();
-    close_idle_links({id});
+    changed_ |= links_.close_idle(now_, {{id, &group.layout}});  // a master that restarts must not wait for a closed link
     publish_view({id}, {{id, std::move(ended)}}, why);
     newcomers_changed();
     return true;
-}
-
-/// Before a member is removed for lack of links, every link that is down gets one more attempt: the cause can be gone. Links that
-/// broke repeatedly get none.
-bool Master::retry_given_up(const std::vector<PeerId> &ids, FreezeState &freeze) {
-    const auto attempts = links_.reopen_all(ids, freeze.since, freeze.retried);
-    for (const auto &attempt : attempts)
-        open_link(attempt);
-    return !attempts.empty();
 }
 
 void Master::publish_view(const std::set<GroupId> &changed, const std::map<GroupId, wire::EpochOutcome> &ended,
@@ -186,13 +181,13 @@ wire::View Master::view_of(const Group &group) const {
     wire::View view;
     view.number = view_;
     view.epoch = group.epoch;
-    view.ring = group.ring;
+    view.ring = group.layout.ring;
     view.groups = published_.sizes;
-    view.full_mesh = group.full_mesh;
-    view.tree = group.tree;
-    view.sites = group.places.sites;
-    view.hosts = group.places.hosts;
-    view.path = group.path;
+    view.full_mesh = group.layout.full_mesh;
+    view.tree = group.layout.tree;
+    view.sites = group.layout.places.sites;
+    view.hosts = group.layout.places.hosts;
+    view.path = group.layout.path;
     view.generation = published_.generation;
     view.ended = group.ended;
     view.why = group.why;
