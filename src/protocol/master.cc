@@ -83,7 +83,7 @@ Time Master::next_timeout() const {
     if (const auto deadline = new_connections_.next_deadline()) next = std::min(next, *deadline);
     if (const auto due = calls_.next_check()) next = std::min(next, *due);
     if (ready_due_) next = std::min(next, *ready_due_);
-    if (changes_due_) next = std::min(next, *changes_due_);
+    if (const auto due = changes_.due()) next = std::min(next, *due);
     if (const auto deadline = probing_.deadline()) next = std::min(next, *deadline);
     return next;
 }
@@ -330,7 +330,7 @@ void Master::on_tick() {
     refuse_incomplete_islands();
     const bool needs_links = serves_fixed_groups() && any_frozen();  // see awaits_links()
     links_.retry_down(now_, needs_links ? options_.heartbeat_interval : LinkBook::kRetryAfter);
-    if (changes_due_ && now_ >= *changes_due_) pursue_changes();
+    if (changes_.take_due(now_)) pursue_changes();
     links_.advance(now_);
     if (probing_.expire(now_))
         outbox_.log(LogLevel::warn, "bandwidth probes did not end in time; the ring is chosen without them");
@@ -394,7 +394,7 @@ Master::Peer Master::forget(PeerId id, pcclResult_t code, const std::string &why
     diagnosis_.forget(id);
     reports_.forget(id);
     if (account_.lose(id, why)) log_outcome();
-    rates_.forget(id);
+    rings_.forget(id);
     relays_.close_links_of(id);
     calls_.remove(id);
     islands_.remove(id);
@@ -430,7 +430,7 @@ void Master::admit_first() {
         Peer &peer = peers_.at(id);
         admit(peer);
         groups.insert(peer.group);
-        set_ring(groups_[peer.group], {id});
+        set_ring(peer.group, {id});
     }
     new_generation();
     publish_view(groups, {},

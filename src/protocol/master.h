@@ -28,7 +28,6 @@
 #include "protocol/diagnosis.h"
 #include "protocol/election.h"
 #include "protocol/islands.h"
-#include "protocol/learned_rates.h"
 #include "protocol/life.h"
 #include "protocol/link_maker.h"
 #include "protocol/master_io.h"
@@ -41,10 +40,12 @@
 #include "protocol/record.h"
 #include "protocol/recovery.h"
 #include "protocol/relay_pool.h"
+#include "protocol/ring_chooser.h"
 #include "protocol/ring_layout.h"
 #include "protocol/run_status.h"
 #include "protocol/status/waits.h"
 #include "protocol/tag_round.h"
+#include "protocol/view_changes.h"
 #include "topology/neighbours.h"
 #include "wire/messages.h"
 
@@ -140,22 +141,6 @@ private:
         std::set<LinkBook::Pair> renewed = {};  ///< links that were up, and are made again
         std::set<LinkBook::Pair> silent = {};   ///< direct links that broke because the other end no longer answered
     };
-    struct PauseState {
-        std::uint64_t id = 0;
-        Time answer_by;
-        std::set<PeerId> unanswered, working;
-        std::uint64_t begun = 0;  ///< as in the answers so far
-    };
-    /// The next change of a view that waits for a moment without operations.
-    struct Change {
-        std::set<LinkBook::Pair> links;  ///< to make again
-        bool sites = false;              ///< the learned rates differ from those of the view
-        bool has_new_rates = false;
-        std::optional<PauseState> pause;
-        Time not_before;  ///< of the next pause
-        Time rested_at;   ///< no look at the rates before this time
-        Duration retry{}, rest{};
-    };
     struct SyncState {
         bool pulling = false;
         std::uint64_t id = 0;
@@ -183,7 +168,6 @@ private:
         SyncState sync;
         topology::Graph graph;
         std::uint64_t graph_epoch = 0;
-        Change change;
     };
 
     // master.cc: connections and membership
@@ -259,21 +243,14 @@ private:
     void refuse_unreachable();
     void refuse_incomplete_islands();
     void newcomers_changed();
-    Places places_of(const std::vector<PeerId> &ids, bool with_learned = true) const;
-    std::optional<std::vector<PeerId>> best_ring(const std::vector<PeerId> &ids, std::vector<PeerId> *left_out = nullptr) const;
-    void set_ring(Group &group, const std::vector<PeerId> &ring);
+    void set_ring(GroupId id, const std::vector<PeerId> &ring);
 
     // master_changes.cc: a new view between two operations
     void on(Peer &peer, const wire::LinkRate &rate);
     void on(Peer &peer, const wire::Paused &answer);
-    bool learns(const std::vector<PeerId> &ids) const;
-    wire::PathFacts path_of(const std::vector<PeerId> &ring, const Places &places) const;
-    bool rates_differ(const Group &group) const;
     bool is_busy(const Group &group) const { return group.freeze || group.sync.pulling || probing_.running(); }
-    void look_for_changes(Time at);
     void pursue_changes();
-    void end_pause(GroupId id);
-    bool renew_links(Group &group);
+    bool renew_links(GroupId id, Group &group);
 
     // master_views.cc: the end of a view and the start of the next
     void begin_freeze(GroupId group, const std::string &why, const std::vector<PeerId> &absent = {});
@@ -418,10 +395,11 @@ private:
     NewConnections new_connections_{outbox_};
     RelayPool relays_{options_, outbox_};
     LinkMaker links_;
+    PeerReports reports_;
+    RingChooser rings_{links_, reports_, options_.links.mesh};
+    ViewChanges changes_{outbox_};
     std::map<PeerId, Peer> peers_;
     std::map<GroupId, std::set<PeerId>> forming_;  ///< the newcomers of fixed groups; no set is empty
-    LearnedRates rates_;                           ///< only of members
-    std::optional<Time> changes_due_;              ///< pursue_changes() must run then
     Islands islands_;                              ///< of all in peers_ that have an island
     CallBoard calls_;                              ///< of all in peers_
     Questions questions_;                          ///< of this generation
@@ -440,7 +418,6 @@ private:
     std::uint64_t next_sync_;           ///< larger than every SyncState::id
     std::uint64_t generation_ = 1;
     Diagnosis diagnosis_;
-    PeerReports reports_;  ///< only of peers in peers_
     Alarms alarms_;
     Time next_check_;  ///< of all invariants, in a large run
     Life life_ = Life::standing;

@@ -65,9 +65,8 @@ bool Master::try_update() {
     new_generation();
     decide_run(Call::update_topology, pcclSuccess, "");
     for (const GroupId id : grown) {
-        Group &group = groups_[id];
         const auto ids = members_of(id);
-        set_ring(group, best_ring(ids).value_or(ids));  // refresh_ready() made sure that a ring exists
+        set_ring(id, rings_.best_ring(now_, ids).value_or(ids));  // refresh_ready() made sure that a ring exists
     }
     std::map<GroupId, const RingLayout *> quiet;
     for (const auto &[id, group] : groups_)

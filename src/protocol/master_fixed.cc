@@ -38,7 +38,7 @@ bool Master::admit_fixed() {
         std::vector<PeerId> ids(waiting.begin(), waiting.end()), left_out;
         ids.resize(size);
         if (!links_.book().all_settled(ids)) continue;
-        const auto ring = best_ring(ids, &left_out);
+        const auto ring = rings_.best_ring(now_, ids, &left_out);
         if (!ring && links_.link_more(now_, left_out)) continue;
         if (!ring) {
             const std::string why = why_no_ring(ids);
@@ -51,7 +51,7 @@ bool Master::admit_fixed() {
             stop_forming(peers_.at(peer));
             admit(peers_.at(peer));
         }
-        set_ring(groups_[group], *ring);
+        set_ring(group, *ring);
         life_ = next_life(life_, LifeEvent::group_formed);
         publish_view({group}, {}, peers_text(ids) + " joined as a process group");
         for (const PeerId peer : ids)

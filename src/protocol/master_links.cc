@@ -3,15 +3,11 @@
 
 #include <algorithm>
 
-#include "protocol/done_tree.h"
 #include "protocol/ring_candidates.h"
-#include "protocol/sites.h"
 
 namespace pccl::protocol {
 namespace {
 
-/// Members with a shorter round trip are near each other, as in collective/algorithm.cc.
-constexpr std::uint32_t kNearUs = 1000;
 constexpr std::size_t kSmallRun = 32;  ///< peers
 
 /// The time between two looks at the newcomers of a large run. A look at n peers takes about n times 10 us.
@@ -58,77 +54,13 @@ void Master::renew_link(PeerId a, PeerId b) {
         links_.open(now_, a, b, a);
         return newcomers_changed();
     }
-    groups_.at(peers_.at(a).group).change.links.insert(std::minmax(a, b));
-    look_for_changes(now_);
-}
-
-Places Master::places_of(const std::vector<PeerId> &ids, bool with_learned) const {
-    std::vector<Whereabouts> members;
-    for (const PeerId id : ids)
-        members.push_back({location_of(id).host(), links_.end_of(id).site});
-    auto links = links_.book().measured(ids);
-    // A link that is made while a newcomer fetches has a long first round trip, which would make up sites.
-    for (MeasuredLink &link : links) {
-        const auto reported = [&](std::size_t from, std::size_t to) {
-            const auto &paths = reports_.of(ids[from]).paths;
-            const auto path = std::ranges::find(paths, ids[to], &wire::PathReport::other);
-            return path == paths.end() || path->round_trip_us == 0 ? UINT32_MAX : path->round_trip_us;
-        };
-        if (links_.book().find(ids[link.first], ids[link.second])->relayed()) continue;
-        link.round_trip_us = std::min({link.round_trip_us, reported(link.first, link.second), reported(link.second, link.first)});
-    }
-    if (with_learned && learns(ids)) rates_.fill_in(ids, links);
-    Places places = find_places(members, std::move(links));
-    // The list would only make the views longer.
-    if (places.is_scattered() && ids.size() > options_.links.mesh) places.sites.clear();
-    return places;
-}
-
-/// As LinkBook::best_ring. Before any probe, the ring already keeps the members of a host, and of a site, together.
-std::optional<std::vector<PeerId>> Master::best_ring(const std::vector<PeerId> &ids, std::vector<PeerId> *left_out) const {
-    const Places places = places_of(ids);
-    if (auto learned = learns(ids) ? rates_.best_ring(ids, places, links_.book(), now_) : std::nullopt) return learned;
-    auto ring = links_.book().best_ring(ids, now_, left_out, places);
-    // The search is not exhaustive, and newcomers were found to fit without regard to places.
-    return ring || places == Places{} ? ring : links_.book().best_ring(ids, now_, left_out);
+    changes_.renew_link(now_, peers_.at(a).group, std::minmax(a, b));
 }
 
 /// Gives the group a ring and the facts about its paths, which every member receives with the view.
-void Master::set_ring(Group &group, const std::vector<PeerId> &ring) {
-    group.layout.ring = ring;
-    group.layout.full_mesh = links_.book().full_mesh(ring);
-    group.layout.places = places_of(ring);
-    group.layout.path = path_of(ring, group.layout.places);
-    group.change.sites = false;
-    RankLinks links;
-    if (!group.layout.full_mesh) {
-        std::map<PeerId, std::size_t> ranks;
-        for (std::size_t rank = 0; rank < ring.size(); ++rank)
-            ranks[ring[rank]] = rank;
-        const auto add_rank = [&](PeerId id, std::vector<std::size_t> &to) {
-            if (const auto found = ranks.find(id); found != ranks.end()) to.push_back(found->second);
-        };
-        const LinkPlan &plan = links_.plan_of(peers_.at(ring.front()).group);
-        for (const PeerId id : ring) {
-            auto &others = links.of.emplace_back();
-            for (const PeerId other : links_.book().linked_to(id)) {
-                // Links that are not planned can be closed when they are not used.
-                if (plan.contains(id, other) && !links_.book().find(id, other)->relayed()) add_rank(other, others);
-            }
-            std::ranges::sort(others);
-        }
-        if (ring.size() > options_.links.mesh) {
-            for (const PeerId id : plan.top())
-                add_rank(id, links.roots);
-        }
-    }
-    group.layout.tree = make_done_tree(ring.size(), group.layout.full_mesh, group.layout.path.round_trip_us < kNearUs, links);
-    if (!group.layout.full_mesh || group.layout.places.sites.empty())
-        group.layout.places.hosts.clear();  // no algorithm would use them
-    const auto host_of = [this](PeerId id) { return location_of(id).reach.host; };
-    const auto is_beside_first = [&](PeerId id) { return host_of(id) != 0 && host_of(id) == host_of(ring.front()); };
-    if (group.layout.full_mesh && group.layout.places.sites.empty() && std::ranges::all_of(ring, is_beside_first))
-        group.layout.places.hosts.assign(ring.size(), 0);
+void Master::set_ring(GroupId id, const std::vector<PeerId> &ring) {
+    groups_[id].layout = rings_.layout_of(ring);
+    changes_.note_new_ring(id);
 }
 
 /// Newcomers can be ready now, or not any more. In a large run thousands of links come up in a second, and the newcomers are

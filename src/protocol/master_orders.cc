@@ -82,8 +82,8 @@ void Master::on_report(const Peer &peer, const wire::PeerReport &report) {
     if (const auto group = groups_.find(peer.group); peer.member && group != groups_.end() && !recovery_) {
         const std::vector<std::uint32_t> &sites = group->second.layout.places.sites;
         if (!sites.empty() && sites.size() <= options_.links.mesh && std::ranges::max(sites) + 1 < sites.size()) {
-            group->second.change.has_new_rates = true;  // the round trips of the report can join two sites
-            look_for_changes(now_ + options_.heartbeat_interval);
+            // The round trips of the report can join two sites.
+            changes_.note_rates(peer.group, now_ + options_.heartbeat_interval);
         }
     }
     if (peer.order.ends_training() && peer.order == account_.order() && report.training.phase == TrainingReport::Phase::training)

@@ -60,13 +60,9 @@ void Master::finish_probing() {
     std::string why = "new ring order:";
     for (auto &[id, group] : groups_) {
         const auto ids = members_of(id);
-        const auto ring = best_ring(ids);
-        if (!ring) continue;
-        // With sites, the choice of an algorithm depends on the measurements even if the ring stays.
-        const Places places = places_of(*ring);
-        const bool same_rates = places.sites.empty() || path_of(*ring, places) == group.layout.path;
-        if (*ring == group.layout.ring && places.sites == group.layout.places.sites && same_rates) continue;
-        set_ring(group, *ring);
+        const auto ring = rings_.best_ring(now_, ids);
+        if (!ring || rings_.is_unchanged(group.layout, *ring)) continue;
+        set_ring(id, *ring);
         changed.insert(id);
         why +=
             " group " + std::to_string(id.value) + " (slowest link " + std::to_string(group.layout.path.mbit_per_s) + " Mbit/s)";

@@ -185,7 +185,7 @@ bool Master::continue_connection(Peer &peer, ConnId conn, const wire::Resume &re
                 Event::remark, peer.id);
     const PeerId id = peer.id;  // renew_link() can remove a newcomer
     const std::uint64_t host = location_of(peer.id).reach.host;
-    if (peer.member) end_pause(peer.group);
+    if (peer.member) changes_.end_pause(now_, peer.group);
     for (const PeerId other : links_.book().linked_to(id)) {
         if (peers_.contains(other) && location_of(other).reach.host != host) renew_link(id, other);
     }

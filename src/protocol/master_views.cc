@@ -21,6 +21,7 @@ void Master::member_lost(GroupId group_id, PeerId id, const std::string &why) {
     probing_.drop_impossible([&](const Probing::Probe &probe) { return member(probe.from) && member(probe.to); });
     if (members_of(group_id).empty()) {
         groups_.erase(found);
+        changes_.remove(group_id);
         questions_.remove_group(group_id);
         if (member_count() > 0) publish_view({}, {}, why);
         return;
@@ -42,7 +43,7 @@ void Master::begin_freeze(GroupId group_id, const std::string &why, const std::v
     const auto members = members_of(group_id);
     group.freeze = FreezeState{next_freeze_++, now_, {members.begin(), members.end()}, why, {}, {}, {}, false, {}, 0};
     group.tags.round.reset();
-    if (std::exchange(group.change.pause, std::nullopt)) look_for_changes(now_);
+    changes_.drop_pause(now_, group_id);
     group.sync.pulling = false;
     group.sync.awaiting.clear();
     for (const PeerId id : members)
@@ -100,10 +101,10 @@ bool Master::try_install(GroupId id, Group &group) {
         }
         return true;
     }
-    if (!renew_links(group) || awaits_links(ids, *group.freeze)) return false;
+    if (!renew_links(id, group) || awaits_links(ids, *group.freeze)) return false;
     if (serves_fixed_groups() && !is_complete(ids)) group.freeze->aborted = true;  // its calls name all members
     std::vector<PeerId> left_out;
-    const auto ring = best_ring(ids, &left_out);
+    const auto ring = rings_.best_ring(now_, ids, &left_out);
     if (!ring) {
         if (!links_.book().all_settled(ids)) return false;  // a link is being made; its report will come
         // Before a member is removed, every link that is down gets one more attempt, because the cause can be gone.
@@ -123,7 +124,7 @@ bool Master::try_install(GroupId id, Group &group) {
                Loss::cut_off);
         return true;
     }
-    set_ring(group, *ring);
+    set_ring(id, *ring);
     wire::EpochOutcome ended = end_calls_of(*group.freeze, *ring);
     const std::string why = group.freeze->why;
     group.freeze.reset();
@@ -145,7 +146,7 @@ void Master::publish_view(const std::set<GroupId> &changed, const std::map<Group
         group.ended = calls == ended.end() ? wire::EpochOutcome{} : calls->second;
         group.why = why;
         group.tags = {};
-        if (std::exchange(group.change.pause, std::nullopt)) look_for_changes(now_);
+        changes_.drop_pause(now_, id);
         group.failed.clear();
     }
     published_ = {group_sizes(), generation_};

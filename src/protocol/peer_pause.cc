@@ -1,4 +1,4 @@
-// The peer's side of a pause (master_changes.cc).
+// The peer's side of a pause (view_changes.h).
 #include "protocol/peer.h"
 
 namespace pccl::protocol {
