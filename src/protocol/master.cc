@@ -508,9 +508,9 @@ void Master::check_invariants() const {
     for (const auto &[id, group] : groups_) {
         PCCL_ASSERT(members.contains(id));
         PCCL_ASSERT(group.epoch <= view_);
-        PCCL_ASSERT(!group.freeze || group.freeze->id < next_freeze_);
-        PCCL_ASSERT(group.sync.id < next_sync_);
-        PCCL_ASSERT(!group.freeze || !group.sync.pulling);
+        PCCL_ASSERT(!group.freeze || group.freeze->id() < next_freeze_);
+        PCCL_ASSERT(group.sync.id() < next_sync_);
+        PCCL_ASSERT(!group.freeze || !group.sync.is_pulling());
         const std::set<PeerId> ring(group.layout.ring.begin(), group.layout.ring.end());
         PCCL_ASSERT(ring.size() == group.layout.ring.size() && std::ranges::includes(ring, members[id]));
         // A ring with a lost member is in effect until the freeze ends. A restarted master begins the freeze when it has
@@ -518,9 +518,9 @@ void Master::check_invariants() const {
         if (!group.freeze && !recovery_) PCCL_ASSERT(ring == members[id]);
         for (const OpId &op : group.failed)
             PCCL_ASSERT(op.epoch == group.epoch);
-        if (group.freeze) PCCL_ASSERT(std::ranges::includes(members[id], group.freeze->awaiting));
-        for (const auto &receiver : group.sync.awaiting)
-            PCCL_ASSERT(!group.sync.pulling || members[id].contains(receiver.first));
+        if (group.freeze) PCCL_ASSERT(std::ranges::includes(members[id], group.freeze->awaiting()));
+        for (const auto &receiver : group.sync.pulls())
+            PCCL_ASSERT(!group.sync.is_pulling() || members[id].contains(receiver.first));
     }
 }
 

@@ -24,9 +24,10 @@
 #include "base/time.h"
 #include "protocol/absentees.h"
 #include "protocol/call_board.h"
-#include "protocol/carry.h"
 #include "protocol/diagnosis.h"
 #include "protocol/election.h"
+#include "protocol/gossip_graph.h"
+#include "protocol/group_freeze.h"
 #include "protocol/islands.h"
 #include "protocol/life.h"
 #include "protocol/link_maker.h"
@@ -43,10 +44,10 @@
 #include "protocol/ring_chooser.h"
 #include "protocol/ring_layout.h"
 #include "protocol/run_status.h"
+#include "protocol/state_sync.h"
 #include "protocol/status/waits.h"
 #include "protocol/tag_round.h"
 #include "protocol/view_changes.h"
-#include "topology/neighbours.h"
 #include "wire/messages.h"
 
 namespace pccl::protocol {
@@ -111,7 +112,6 @@ private:
         Time last_heard;                 ///< when bytes last arrived from it
         std::optional<Time> returns_by;  ///< set while it has a short time to replace a broken connection
         wire::OfferState offer;          ///< valid while its call is sync_shared_state
-        Time pulls_since;                ///< when it got its last SyncPlan with tensors
         std::uint64_t clock_us = 0;      ///< of its last heartbeat
         Time clock_arrived;
         std::optional<Heir> heir;            ///< set while it trains the group's state
@@ -127,34 +127,6 @@ private:
         brief,     ///< it has left without finishing, or its connection was reset
         cut_off    ///< it has no path, or is stopped
     };
-    struct FreezeState {
-        std::uint64_t id = 0;
-        Time since;
-        std::set<PeerId> awaiting;  ///< members that have not answered
-        std::string why;
-        std::set<LinkBook::Pair> retried;  ///< links that were down and got another attempt, because no ring existed without them
-        FrozenAnswers answers;
-        std::set<OpId> unmet;           ///< operations whose callers wait in calls that can never meet
-        bool aborted = false;           ///< no call is carried over: a member aborted, or the calls do not fit into a View
-        std::set<Tag> tags;             ///< of all calls that are not committed; a View can name them all
-        std::size_t carried_parts = 0;  ///< operations and ranges that the members carry
-        std::set<LinkBook::Pair> renewed = {};  ///< links that were up, and are made again
-        std::set<LinkBook::Pair> silent = {};   ///< direct links that broke because the other end no longer answered
-    };
-    struct SyncState {
-        bool pulling = false;
-        std::uint64_t id = 0;
-        /// Receivers that have a plan and have not reported, with the indices of the tensors that they pull.
-        std::map<PeerId, std::vector<std::uint32_t>> awaiting;
-        std::map<PeerId, Receiver> unplanned;  ///< receivers without a link to a holder yet
-        Holders holders;                       ///< including receivers that are done
-        std::size_t tensors = 0;               ///< of each offer
-        std::uint64_t revision = 0;
-        Lineage lineage;  ///< of the elected content
-        std::set<PeerId> tainted;
-        SyncHistory history;
-        std::set<PeerId> last_members;
-    };
     struct Group {
         ViewNumber epoch;
         RingLayout layout;
@@ -162,12 +134,11 @@ private:
         std::string why;            ///< as in that view
         std::uint32_t left = 0;     ///< as in wire::View
         wire::CallOutcome outcome;  ///< of the last synchronization
-        std::optional<FreezeState> freeze;
+        std::optional<GroupFreeze> freeze;
         std::set<OpId> failed;  ///< failed operations of this epoch
         TagCounts tags;         ///< of this epoch
-        SyncState sync;
-        topology::Graph graph;
-        std::uint64_t graph_epoch = 0;
+        StateSync sync;
+        GossipGraph graph;
     };
 
     // master.cc: connections and membership
@@ -204,7 +175,7 @@ private:
     std::string why_no_ring(const std::vector<PeerId> &ids) const;
     /// True if these are all members of a fixed group, and none was lost.
     bool is_complete(const std::vector<PeerId> &members) const;
-    bool awaits_links(const std::vector<PeerId> &members, const FreezeState &freeze) const;
+    bool awaits_links(const std::vector<PeerId> &members, const GroupFreeze &freeze) const;
     void excuse_suspended_groups();
     void note_lost_rank(const Peer &peer);
     Time lost_at(const Peer &peer) const;
@@ -212,7 +183,6 @@ private:
 
     // master_recovery.cc: recovery after the last master has ended
     void restore(const Record &record);
-    static GraphRecord graph_record(const Group &group);
     Record record() const;
     void on_resume(ConnId conn, const wire::Resume &resume);
     bool continue_connection(Peer &peer, ConnId conn, const wire::Resume &resume);
@@ -248,7 +218,7 @@ private:
     // master_changes.cc: a new view between two operations
     void on(Peer &peer, const wire::LinkRate &rate);
     void on(Peer &peer, const wire::Paused &answer);
-    bool is_busy(const Group &group) const { return group.freeze || group.sync.pulling || probing_.running(); }
+    bool is_busy(const Group &group) const { return group.freeze || group.sync.is_pulling() || probing_.running(); }
     void pursue_changes();
     bool renew_links(GroupId id, Group &group);
 
@@ -258,7 +228,6 @@ private:
     void member_lost(GroupId group, PeerId id, const std::string &why);
     void on(Peer &peer, const wire::Frozen &frozen);
     bool try_install(GroupId id, Group &group);
-    static wire::EpochOutcome end_calls_of(const FreezeState &freeze, const std::vector<PeerId> &ring);
     void publish_view(const std::set<GroupId> &changed, const std::map<GroupId, wire::EpochOutcome> &ended,
                       const std::string &why);
     bool any_frozen() const;
@@ -278,6 +247,7 @@ private:
     void on(Peer &peer, const wire::VoteUpdate &vote) { on_vote(peer, wire::Call::update_topology, vote.call); }
     void on(Peer &peer, const wire::VoteOptimize &vote) { on_vote(peer, wire::Call::optimize_topology, vote.call); }
     void on(Peer &peer, const wire::OfferState &offer);
+    void on(Peer &peer, const wire::SetGraph &asked);
     void on(Peer &peer, const wire::AskPending &ask);
     void on(Peer &peer, const wire::Abort &abort);
     void on_vote(Peer &peer, wire::Call call, std::uint32_t number);
@@ -319,11 +289,6 @@ private:
     void refuse_slow_receivers(const RunSnapshot &run);
     void refuse_slow(PeerId id, const std::string &why);
 
-    // master_graph.cc: neighbours for gossip
-    void on(Peer &peer, const wire::SetGraph &asked);
-    void update_graph(GroupId id);
-    wire::Neighbours neighbours_of(const Peer &peer, std::uint32_t call) const;
-
     // master_probe.cc: measured paths and a new ring
     bool try_optimize();
     void start_probing();
@@ -336,11 +301,7 @@ private:
 
     // master_sync.cc: shared state
     bool try_sync(GroupId id, Group &group);
-    void plan_wave(GroupId id, Group &group);
-    void plan_pull(SyncState &sync, PeerId id, LinkBook::Trust trust);
-    void plan_pulls(SyncState &sync, LinkBook::Trust trust);
-    void pass_on(SyncState &sync, const Peer &peer, const std::vector<std::uint32_t> &pulled);
-    bool link_to_holders(const SyncState &sync);
+    void send_plans(const StateSync &sync, std::vector<StateSync::Plan> plans);
     void continue_pulls(GroupId id);
     void on(Peer &peer, const wire::SyncDone &done);
     void commit_sync(GroupId id, Group &group);
@@ -414,8 +375,8 @@ private:
     } published_;                       ///< sent to all groups with view_
     std::uint64_t next_peer_ = 1;       ///< larger than every id in peers_; <= reserved_peers_
     std::uint64_t reserved_peers_ = 1;  ///< ids below this can have been given, as far as the journal knows
-    std::uint64_t next_freeze_;         ///< larger than every FreezeState::id
-    std::uint64_t next_sync_;           ///< larger than every SyncState::id
+    std::uint64_t next_freeze_;         ///< larger than every GroupFreeze::id()
+    std::uint64_t next_sync_;           ///< larger than every StateSync::id()
     std::uint64_t generation_ = 1;
     Diagnosis diagnosis_;
     Alarms alarms_;

@@ -14,12 +14,12 @@ void Master::on_vote(Peer &peer, Call call, std::uint32_t number) {
 void Master::on(Peer &peer, const wire::OfferState &offer) {
     peer.offer = offer;
     if (peer.heir && peer.heir->lineage != offer.claim.lineage.id) peer.heir.reset();  // another trainer uses its communicator
-    auto &tainted = groups_.at(peer.group).sync.tainted;
-    if (offer.tainted)
-        tainted.insert(peer.id);
-    else
-        tainted.erase(peer.id);
+    groups_.at(peer.group).sync.note_offer(peer.id, offer.tainted);
     on_vote(peer, Call::sync_shared_state, offer.call);
+}
+
+void Master::on(Peer &peer, const wire::SetGraph &asked) {
+    changed_ |= groups_.at(peer.group).graph.on_request(peer.id, asked, members_of(peer.group), outbox_);
 }
 
 void Master::new_generation() {
@@ -137,7 +137,7 @@ void Master::end_stuck_operations(GroupId id, const std::string &why) {
     }
     if (stuck.empty()) return;
     begin_freeze(id, why);
-    groups_.at(id).freeze->unmet.merge(stuck);
+    groups_.at(id).freeze->add_unmet(stuck);
 }
 
 }  // namespace pccl::protocol

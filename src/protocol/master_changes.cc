@@ -47,7 +47,7 @@ void Master::on(Peer &peer, const wire::Paused &answer) {
 
 /// All members are frozen. False: the view waits for links that are made again.
 bool Master::renew_links(GroupId id, Group &group) {
-    for (const auto &[a, b] : std::exchange(group.freeze->silent, {})) {
+    for (const auto &[a, b] : group.freeze->take_silent_links()) {
         if (!member(a) || !member(b)) continue;
         // Both have answered, so the path is at fault.
         for (const auto &[first, second] : links_.prove_links(now_, a, b))
@@ -56,10 +56,9 @@ bool Master::renew_links(GroupId id, Group &group) {
     for (const auto &[a, b] : changes_.take_links(id)) {
         if (!links_.book().is_up(a, b)) continue;
         links_.open(now_, a, b, a);
-        group.freeze->renewed.emplace(a, b);
+        group.freeze->note_renewed_link({a, b});
     }
-    return std::ranges::all_of(group.freeze->renewed,
-                               [&](const auto &pair) { return links_.book().settled(pair.first, pair.second); });
+    return !group.freeze->awaits_renewed_links(links_.book());
 }
 
 }  // namespace pccl::protocol

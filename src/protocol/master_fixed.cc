@@ -77,10 +77,11 @@ bool Master::is_complete(const std::vector<PeerId> &members) const {
 }
 
 /// True while a link that broke in this freeze can still come back, so that the group stays as it was.
-bool Master::awaits_links(const std::vector<PeerId> &members, const FreezeState &freeze) const {
-    if (!is_complete(members) || freeze.aborted || now_ - freeze.since >= silence_limit(peers_.at(members.front()))) return false;
+bool Master::awaits_links(const std::vector<PeerId> &members, const GroupFreeze &freeze) const {
+    if (!is_complete(members) || freeze.is_aborted() || now_ - freeze.since() >= silence_limit(peers_.at(members.front())))
+        return false;
     const auto is_broken = [&](const auto &entry) {
-        return entry.second->state != LinkBook::State::up && entry.second->broke_at >= freeze.since;
+        return entry.second->state != LinkBook::State::up && entry.second->broke_at >= freeze.since();
     };
     return std::ranges::any_of(members, [&](PeerId id) { return std::ranges::any_of(links_.book().of(id), is_broken); });
 }

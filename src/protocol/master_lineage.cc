@@ -122,7 +122,7 @@ Lineage Master::completed(Lineage lineage, const std::vector<Ballot> &ballots) {
 
 /// The members have the state of the synchronization that is committed.
 void Master::note_heirs(GroupId id, const std::vector<PeerId> &members) {
-    const Lineage agreed = groups_.at(id).sync.history.lineage;
+    const Lineage agreed = groups_.at(id).sync.history().lineage;
     const std::uint32_t lineage = agreed.id;
     std::set<PeerId> returned;
     StateClaim state;

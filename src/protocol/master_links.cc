@@ -40,7 +40,7 @@ void Master::on(Peer &peer, const wire::LinkReport &report) {
     // A report is stale if the other end has reported the break first.
     const bool is_stale = outcome.kind == LinkBook::Change::Kind::stale;
     if ((ends_view || is_stale) && peer.member && links_.fell_silent(peer.id, report)) {
-        if (auto &freeze = groups_.at(group).freeze) freeze->silent.insert(std::minmax(peer.id, report.other));
+        if (auto &freeze = groups_.at(group).freeze) freeze->note_silent_link(std::minmax(peer.id, report.other));
     }
     if (is_stale) return;
     newcomers_changed();

@@ -14,13 +14,6 @@ using wire::RecoveryReport;
 
 // -------------------------------------------------------------------------------------------------------------- the record --
 
-GraphRecord Master::graph_record(const Group &group) {
-    GraphRecord record{group.graph.spec(), group.graph_epoch, group.graph.changes(), group.graph.members(), {}};
-    for (const auto &[a, b] : group.graph.edges())
-        record.edges.push_back({a, b});
-    return record;
-}
-
 Record Master::record() const {
     Record record;
     record.run = run_;
@@ -45,7 +38,7 @@ Record Master::record() const {
     for (const auto &absentee : memory_.absentees.all())
         record.heirs.push_back(absentee.heir);
     for (const auto &[id, group] : groups_) {
-        const SyncState &sync = group.sync;
+        const StateSync &sync = group.sync;
         wire::View view = view_of(group);
         view.number = {};  // so that this part of the record changes only with its group
         view.groups.clear();
@@ -53,12 +46,12 @@ Record Master::record() const {
         record.groups.push_back({id,
                                  std::move(view),
                                  group.outcome,
-                                 sync.history.synced,
-                                 sync.history.revision,
-                                 {sync.last_members.begin(), sync.last_members.end()},
-                                 sync.history.schema,
-                                 graph_record(group),
-                                 sync.history.lineage});
+                                 sync.history().synced,
+                                 sync.history().revision,
+                                 {sync.last_members().begin(), sync.last_members().end()},
+                                 sync.history().schema,
+                                 group.graph.record(),
+                                 sync.history().lineage});
     }
     for (const auto &[ids, link] : links_.book().all()) {
         const bool measured = link.mbit_forth > 0 || link.mbit_back > 0;
@@ -108,14 +101,8 @@ void Master::restore(const Record &record) {
         group.ended = known.view.ended;
         group.why = known.view.why;
         group.outcome = known.answer;
-        group.sync.revision = known.revision;
-        group.sync.history = {known.synced, known.revision, known.schema, known.lineage};
-        group.sync.last_members = {known.last_members.begin(), known.last_members.end()};
-        std::vector<topology::Graph::Edge> edges;
-        for (const auto &edge : known.graph.edges)
-            edges.emplace_back(edge.first, edge.second);
-        group.graph = topology::Graph(known.graph.spec, known.graph.changes, known.graph.members, edges);
-        group.graph_epoch = known.graph.epoch;
+        group.sync.restore(known);
+        group.graph = GossipGraph(known.graph);
     }
     memory_.restore(record.runs);
     for (const Heir &heir : record.heirs) {
@@ -260,7 +247,7 @@ void Master::finish_recovery() {
         const Group &group = groups_.at(peer->group);
         if (report.aborted && report.epoch == group.epoch) freeze_for_abort(peer->group, to_string(id) + " aborted its calls");
         outbox_.send(peer->id, wire::Resumed{generation_, run_outcome_.decision});
-        if (group.graph_epoch > 0) outbox_.send(peer->id, neighbours_of(*peer, 0));  // it may not have received the last change
+        group.graph.repeat(id, outbox_);  // it may not have received the last change
     }
     for (const auto &[conn, hello] : new_connections_.take_postponed()) {
         if (new_connections_.contains(conn)) on_hello(conn, hello);
@@ -325,16 +312,14 @@ void Master::resume_freeze(GroupId id, Group &group, const RecoveryReports &repo
         if (answered(report)) freeze = std::max(freeze, report.frozen.front().freeze);
     }
     if (freeze == 0) return;
-    group.freeze = FreezeState{freeze, now_, {}, "a member was lost before the master ended", {}, {}, {}, false, {}, 0};
-    for (const PeerId m : members_of(id))
-        group.freeze->awaiting.insert(m);
+    group.freeze.emplace(freeze, now_, members_of(id), "a member was lost before the master ended");
     for (const auto &[from, report] : reports) {
         Peer *peer = member(from);
         if (!peer) continue;  // removed for its answer, or with a peer of its island
         if (answered(report) && report.frozen.front().freeze == freeze)
             on(*peer, report.frozen.front());
         else
-            outbox_.send(peer->id, wire::Freeze{freeze, group.freeze->why});
+            outbox_.send(peer->id, wire::Freeze{freeze, group.freeze->why()});
     }
 }
 
@@ -353,7 +338,7 @@ void Master::catch_up(const Peer &peer, const RecoveryReport &report, const Grou
     }
     auto outcome = missed_outcome(report, generation_, run_outcome_, group.outcome);
     if (!outcome) return;
-    if (auto *commit = std::get_if<wire::SyncCommit>(&*outcome)) commit->lineage = group.sync.history.lineage;
+    if (auto *commit = std::get_if<wire::SyncCommit>(&*outcome)) commit->lineage = group.sync.history().lineage;
     outbox_.send(peer.id, std::move(*outcome));
 }
 

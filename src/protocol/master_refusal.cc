@@ -12,7 +12,7 @@ namespace pccl::protocol {
 bool Master::may_refuse(const Peer &newcomer) const {
     const auto group = groups_.find(newcomer.group);
     if (!options_.refuse_slow_newcomers || group == groups_.end()) return false;
-    const std::set<PeerId> &trained = group->second.sync.last_members;
+    const std::set<PeerId> &trained = group->second.sync.last_members();
     return !trained.empty() && !trained.contains(newcomer.id) &&
            std::ranges::none_of(trained, [&](PeerId id) { return reports_.of(id).min_peers > trained.size(); });
 }
@@ -33,9 +33,9 @@ void Master::refuse_slow_receivers(const RunSnapshot &run) {
     std::vector<std::pair<PeerId, std::string>> slow;
     const double limit_s = std::chrono::duration<double>(options_.straggler_after).count();
     for (const auto &[id, group] : groups_) {
-        for (const auto &entry : group.sync.awaiting) {
+        for (const auto &entry : group.sync.pulls()) {
             const Peer &peer = peers_.at(entry.first);
-            if (now_ - peer.pulls_since < options_.straggler_after || !may_refuse(peer)) continue;
+            if (now_ - entry.second.since < options_.straggler_after || !may_refuse(peer)) continue;
             std::string why =
                 label(reports_, peer.id) + " cannot join: the members have waited " + pccl::to_string(options_.straggler_after) +
                 " while it receives the shared state, and this master refuses slow newcomers: " + pull_text(run, peer.id);

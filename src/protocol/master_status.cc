@@ -18,19 +18,20 @@ RunSnapshot Master::run_snapshot(Time now) const {
         const Stage stage = peer.member ? Stage::member : peer.ready ? Stage::ready : peer.fits ? Stage::fits : Stage::connects;
         const bool lacks_island = !peer.member && peer.island != 0 && !islands_.is_whole(id);
         const bool lacks_state =
-            group != groups_.end() && group->second.sync.history.synced && !group->second.sync.last_members.contains(id);
+            group != groups_.end() && group->second.sync.history().synced && !group->second.sync.last_members().contains(id);
         run.peers[id] = {id,    peer.group,    peer.island,  peer.address, peer.joined, peer.last_heard,
                          stage, peer.catch_up, lacks_island, lacks_state};
         if (recovery_ && !recovery_->is_settled(id)) run.recovery->missing.push_back(id);
     }
     for (const auto &[id, group] : groups_) {
         RunSnapshot::Group &seen =
-            run.groups[id] = {group.epoch, group.layout.ring, group.sync.revision, {}, group.sync.pulling, {}, {}};
+            run.groups[id] = {group.epoch, group.layout.ring, group.sync.revision(), {}, group.sync.is_pulling(), {}, {}};
         if (const auto &freeze = group.freeze)
-            seen.freeze = RunSnapshot::Freeze{freeze->since, {freeze->awaiting.begin(), freeze->awaiting.end()}, freeze->why};
-        for (const auto &entry : group.sync.awaiting)
+            seen.freeze =
+                RunSnapshot::Freeze{freeze->since(), {freeze->awaiting().begin(), freeze->awaiting().end()}, freeze->why()};
+        for (const auto &entry : group.sync.pulls())
             seen.planned.push_back(entry.first);
-        for (const auto &entry : group.sync.unplanned)
+        for (const auto &entry : group.sync.unplanned())
             seen.unplanned.push_back(entry.first);
     }
     run.relays = relays_.addresses();

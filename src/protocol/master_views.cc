@@ -26,74 +26,44 @@ void Master::member_lost(GroupId group_id, PeerId id, const std::string &why) {
         if (member_count() > 0) publish_view({}, {}, why);
         return;
     }
-    group.sync.last_members.erase(id);
-    group.sync.pulling = false;  // the remaining members elect again
-    group.sync.awaiting.clear();
-    if (group.freeze) {
-        group.freeze->awaiting.erase(id);
-        if (group.freeze->why.size() < wire::kMaxText) group.freeze->why.append("; ").append(why);
-    } else {
+    group.sync.lose_member(id);
+    if (group.freeze)
+        group.freeze->lose_member(id, why);
+    else
         begin_freeze(group_id, why);
-    }
 }
 
 void Master::begin_freeze(GroupId group_id, const std::string &why, const std::vector<PeerId> &absent) {
     Group &group = groups_.at(group_id);
     if (group.freeze) return;
     const auto members = members_of(group_id);
-    group.freeze = FreezeState{next_freeze_++, now_, {members.begin(), members.end()}, why, {}, {}, {}, false, {}, 0};
+    group.freeze.emplace(next_freeze_++, now_, members, why);
     group.tags.round.reset();
     changes_.drop_pause(now_, group_id);
-    group.sync.pulling = false;
-    group.sync.awaiting.clear();
-    for (const PeerId id : members)
-        outbox_.send(id, wire::Freeze{group.freeze->id, why, absent});
+    group.sync.interrupt();
+    outbox_.send_to_all(members, wire::Freeze{group.freeze->id(), why, absent});
 }
 
 /// No call is carried over that a member has given up, even if the freeze began for another reason.
 void Master::freeze_for_abort(GroupId group_id, const std::string &why, const std::vector<PeerId> &absent) {
-    if (auto &freeze = groups_.at(group_id).freeze) freeze->aborted = true;
+    if (auto &freeze = groups_.at(group_id).freeze) freeze->abort();
     begin_freeze(group_id, why, absent);
-    if (serves_fixed_groups()) groups_.at(group_id).freeze->aborted = true;  // nor one that it has not made yet
+    if (serves_fixed_groups()) groups_.at(group_id).freeze->abort();  // nor one that it has not made yet
 }
 
 void Master::on(Peer &peer, const wire::Frozen &frozen) {
-    Group &group = groups_.at(peer.group);
-    if (!group.freeze || group.freeze->id != frozen.freeze || group.freeze->awaiting.erase(peer.id) == 0) return;
-    if (!well_formed(frozen)) return break_protocol(peer.id, "an invalid answer to Freeze");
-    FreezeState &freeze = *group.freeze;
-    std::set<Tag> tags = freeze.tags;
-    for (const auto &call : frozen.calls) {
-        if (call.state != wire::CallState::committed) tags.insert(call.tag);
-    }
-    if (tags.size() > wire::kMaxOpsInMessage) {  // no View could name them all
-        return remove(peer.id, pcclInvalidUsage,
-                      to_string(peer.id) + " was removed: it began too many operations that others have not");
-    }
-    freeze.tags = std::move(tags);
-    for (const auto &op : frozen.carried)
-        freeze.carried_parts += 1 + op.final.size();
-    if (freeze.carried_parts > wire::kMaxViewRanges + wire::kMaxOpsInMessage) freeze.aborted = true;  // no View could contain it
-    freeze.answers[peer.id] = frozen;
-    if (!freeze.aborted) return;
-    for (auto &[member, answer] : freeze.answers)
-        answer.carried.clear();
-}
-
-/// The outcome of the calls for the members of the next ring. Elements that only a member lost since its answer held are final
-/// nowhere.
-wire::EpochOutcome Master::end_calls_of(const FreezeState &freeze, const std::vector<PeerId> &ring) {
-    FrozenAnswers answers;
-    for (const PeerId member : ring) {
-        if (const auto found = freeze.answers.find(member); found != freeze.answers.end()) answers.insert(*found);
-    }
-    return end_calls(answers, !freeze.aborted, freeze.unmet);
+    auto &freeze = groups_.at(peer.group).freeze;
+    if (!freeze) return;
+    const GroupFreeze::Verdict verdict = freeze->on_answer(peer.id, frozen);
+    if (verdict == GroupFreeze::Verdict::invalid) return break_protocol(peer.id, "an invalid answer to Freeze");
+    if (verdict == GroupFreeze::Verdict::too_many_calls)
+        remove(peer.id, pcclInvalidUsage, to_string(peer.id) + " was removed: it began too many operations that others have not");
 }
 
 bool Master::try_install(GroupId id, Group &group) {
-    if (!group.freeze->awaiting.empty()) return false;
+    if (!group.freeze->awaiting().empty()) return false;
     const auto ids = members_of(id);
-    if (const auto apart = out_of_step(group.freeze->answers, ids); !apart.empty()) {
+    if (const auto apart = group.freeze->members_out_of_step(ids); !apart.empty()) {
         for (const PeerId peer : apart) {
             if (!member(peer)) continue;  // removed with its island
             remove(peer, pcclMasterConnectionFailed,
@@ -102,13 +72,14 @@ bool Master::try_install(GroupId id, Group &group) {
         return true;
     }
     if (!renew_links(id, group) || awaits_links(ids, *group.freeze)) return false;
-    if (serves_fixed_groups() && !is_complete(ids)) group.freeze->aborted = true;  // its calls name all members
+    if (serves_fixed_groups() && !is_complete(ids)) group.freeze->abort();  // its calls name all members
     std::vector<PeerId> left_out;
     const auto ring = rings_.best_ring(now_, ids, &left_out);
     if (!ring) {
         if (!links_.book().all_settled(ids)) return false;  // a link is being made; its report will come
         // Before a member is removed, every link that is down gets one more attempt, because the cause can be gone.
-        if (links_.reopen_all(now_, ids, group.freeze->since, group.freeze->retried) || links_.link_more(now_, left_out))
+        if (links_.reopen_all(now_, ids, group.freeze->since(), group.freeze->retried_links()) ||
+            links_.link_more(now_, left_out))
             return false;
         // No ring exists: remove the member with the fewest links, the newest among equals.
         const auto &worse = left_out.empty() ? ids : left_out;
@@ -125,8 +96,8 @@ bool Master::try_install(GroupId id, Group &group) {
         return true;
     }
     set_ring(id, *ring);
-    wire::EpochOutcome ended = end_calls_of(*group.freeze, *ring);
-    const std::string why = group.freeze->why;
+    wire::EpochOutcome ended = group.freeze->outcome(*ring);
+    const std::string why = group.freeze->why();
     group.freeze.reset();
     changed_ |= links_.close_idle(now_, {{id, &group.layout}});  // a master that restarts must not wait for a closed link
     publish_view({id}, {{id, std::move(ended)}}, why);
@@ -159,7 +130,7 @@ void Master::publish_view(const std::set<GroupId> &changed, const std::map<Group
         outbox_.send(peer.id, std::move(view));
     }
     for (const GroupId id : changed)
-        update_graph(id);
+        groups_.at(id).graph.update(members_of(id), outbox_);
     outbox_.log(LogLevel::info,
                 "view " + std::to_string(view_.value) + ": " + std::to_string(member_count()) + " members; " + why, Event::view);
 }
