@@ -226,7 +226,7 @@ void Master::on_hello(ConnId conn, const wire::Hello &hello) {
 
     Peer &newcomer = peers_.at(id);
     if (newcomer.fixed.size != 0) forming_[newcomer.group].insert(id);
-    newcomer.order = ending_order();
+    orders_.add(id);
     welcome(newcomer);
     has_news_ = true;
     outbox_.log(LogLevel::info,
@@ -324,7 +324,7 @@ void Master::on_tick() {
     if (recovery_) return;
     if (serves_fixed_groups()) excuse_suspended_groups();
     remove_silent();
-    changed_ |= memory_.absentees.expire(now_, wait_for_absentees());
+    changed_ |= lineages_.expire(now_);
     if (ready_due_ && now_ >= *ready_due_) refresh_ready();
     refuse_unreachable();
     refuse_incomplete_islands();
@@ -365,15 +365,14 @@ void Master::remove(PeerId id, pcclResult_t code, const std::string &why, Loss l
     // Its island leaves with it, because no other peer holds this peer's part of the model. All peers of the island are deleted
     // before a view without one of them is published.
     const auto island = islands_.peers_with(id);
-    std::vector<Peer> gone{forget(id, code, why)};
+    std::vector<Peer> gone{forget(id, code, why, loss)};
     for (const PeerId other : island) {
         if (other == id) continue;
         gone.push_back(forget(other, island_removal_code(gone.front().member, code),
-                              to_string(other) + " was removed with its island: " + why));
+                              to_string(other) + " was removed with its island: " + why, loss));
     }
     links_.replace_removed(now_);
     for (const Peer &peer : gone) {
-        note_absence(peer, loss);
         if (peer.member && peer.fixed.size != 0 && code == pcclSuccess) ++groups_.at(peer.group).left;
         if (peer.member && peer.fixed.size != 0 && code != pcclSuccess) note_lost_rank(peer);
         if (peer.member) member_lost(peer.group, peer.id, why);
@@ -382,7 +381,7 @@ void Master::remove(PeerId id, pcclResult_t code, const std::string &why, Loss l
 }
 
 /// Ends the connection and the links of a peer. Returns what it was.
-Master::Peer Master::forget(PeerId id, pcclResult_t code, const std::string &why) {
+Master::Peer Master::forget(PeerId id, pcclResult_t code, const std::string &why, Loss loss) {
     const auto found = peers_.find(id);
     const Peer peer = found->second;
     outbox_.log(code == pcclSuccess ? LogLevel::info : LogLevel::warn, why, code == pcclSuccess ? Event::left : Event::lost, id);
@@ -390,10 +389,11 @@ Master::Peer Master::forget(PeerId id, pcclResult_t code, const std::string &why
     peers_.erase(found);
     last_departure_ = now_;
     stop_forming(peer);
-    note_departure(peer, code);
+    note_departure(peer, code, loss);
     diagnosis_.forget(id);
     reports_.forget(id);
-    if (account_.lose(id, why)) log_outcome();
+    orders_.remove(id, why);
+    news_.remove(id);
     rings_.forget(id);
     relays_.close_links_of(id);
     calls_.remove(id);
@@ -409,8 +409,7 @@ void Master::admit(Peer &peer) {
     peer.ready = false;
     islands_.admit(peer.id);
     links_.admit(peer.id);
-    const auto trains = [&](const auto &entry) { return entry.second.group == peer.group && entry.second.heir; };
-    if (!memory_.runs().empty()) tell(peer, news_for_joining(peer, std::ranges::any_of(peers_, trains)));
+    news_.send_for_admission(now_, peer.id, peer.group, orders_.of(peer.id));
 }
 
 /// For a run without members: the first members are the oldest newcomer without an island, or the oldest whole island.
@@ -461,7 +460,17 @@ void Master::settle() {
     for (auto &[id, group] : groups_)
         ask_tags(id, group);
     check_conflicts();
-    if ((std::exchange(has_news_, false) || changed_) && !memory_.runs().empty()) tell_news();
+    if ((std::exchange(has_news_, false) || changed_) && !lineages_.memory().runs().empty()) tell_news();
+}
+
+void Master::tell_news() {
+    std::vector<NewsFeed::Reader> readers;
+    readers.reserve(peers_.size());
+    for (const auto &[id, peer] : peers_) {
+        const bool is_alone_in_group = peer.member && groups_.at(peer.group).layout.ring.size() == 1;
+        readers.push_back({id, peer.group, peer.member, is_alone_in_group, peer.catch_up, orders_.of(id)});
+    }
+    news_.publish(now_, readers, newcomer_ready_, questions_.has_yes());
 }
 
 Master::Peer *Master::member(PeerId id) {

@@ -22,7 +22,6 @@
 #include "base/address.h"
 #include "base/ids.h"
 #include "base/time.h"
-#include "protocol/absentees.h"
 #include "protocol/call_board.h"
 #include "protocol/diagnosis.h"
 #include "protocol/election.h"
@@ -30,10 +29,12 @@
 #include "protocol/group_freeze.h"
 #include "protocol/islands.h"
 #include "protocol/life.h"
+#include "protocol/lineages.h"
 #include "protocol/link_maker.h"
 #include "protocol/master_io.h"
 #include "protocol/new_connections.h"
-#include "protocol/order_account.h"
+#include "protocol/news_feed.h"
+#include "protocol/orders.h"
 #include "protocol/outbox.h"
 #include "protocol/peer_reports.h"
 #include "protocol/probing.h"
@@ -114,18 +115,7 @@ private:
         wire::OfferState offer;          ///< valid while its call is sync_shared_state
         std::uint64_t clock_us = 0;      ///< of its last heartbeat
         Time clock_arrived;
-        std::optional<Heir> heir;            ///< set while it trains the group's state
-        RunOrder order;                      ///< until its trainer has ended its loop
-        RunNews news;                        ///< as last sent
-        std::uint32_t unseen_news = 0;       ///< NewsSeen that it owes
-        std::uint32_t receipts = 0;          ///< as in RunNews
         std::set<Awaited::Cause> explained;  ///< newcomers: it has had a Notice for these
-    };
-    /// Whether a member that is removed may return.
-    enum class Loss : std::uint8_t {
-        for_good,  ///< its process has ended, or it was refused
-        brief,     ///< it has left without finishing, or its connection was reset
-        cut_off    ///< it has no path, or is stopped
     };
     struct Group {
         ViewNumber epoch;
@@ -162,8 +152,9 @@ private:
     void admit_first();
     std::vector<PeerId> first_of_run() const;
     void remove(PeerId id, pcclResult_t code, const std::string &why, Loss loss = Loss::for_good);
-    Peer forget(PeerId id, pcclResult_t code, const std::string &why);
+    Peer forget(PeerId id, pcclResult_t code, const std::string &why, Loss loss);
     void settle();
+    void tell_news();
     void check_invariants() const;
 
     // master_fixed.cc: groups that are admitted as a whole
@@ -249,6 +240,7 @@ private:
     void on(Peer &peer, const wire::OfferState &offer);
     void on(Peer &peer, const wire::SetGraph &asked);
     void on(Peer &peer, const wire::AskPending &ask);
+    void on(Peer &peer, const wire::NewsSeen &seen);
     void on(Peer &peer, const wire::Abort &abort);
     void on_vote(Peer &peer, wire::Call call, std::uint32_t number);
     void new_generation();
@@ -262,12 +254,12 @@ private:
 
     // master_commands.cc: changes by an operator
     void on_command(const Commanded &input);
+    void give_order(RunOrder::Kind kind, const std::string &author);
     void drain(PeerId id, const std::string &author);
     void close_to_newcomers(const std::string &author);
 
     // master_departures.cc
-    void note_departure(const Peer &peer, pcclResult_t code);
-    void note_end_of_trainer(GroupId group, bool by_program);
+    void note_departure(const Peer &peer, pcclResult_t code, Loss loss);
     void expect_departure(PeerId id, Departure::Reason reason);
     void keep_out(PeerId id, const std::string &author);
     void let_in(PeerId id, const std::string &author);
@@ -275,12 +267,12 @@ private:
 
     // master_diagnosis.cc: the member that delays others
     void on(Peer &peer, const wire::ProgressReport &report);
+    void on_report(const Peer &peer, const wire::PeerReport &report);
     void add_call(Snapshot &snapshot, wire::Call call, const std::vector<PeerId> &members) const;
     void add_operations(Snapshot &snapshot, const std::vector<PeerId> &members) const;
     Snapshot snapshot() const;
     void diagnose();
     void explain_to_newcomers(const RunSnapshot &run);
-    bool trains(PeerId id) const { return reports_.of(id).training.phase != TrainingReport::Phase::none; }
     void announce(const std::vector<Finding> &findings);
 
     // master_refusal.cc: newcomers that are too slow
@@ -309,37 +301,15 @@ private:
     void fail_sync(GroupId id, Group &group, pcclResult_t code, const std::string &why, PeerId culprit = {});
 
     // master_lineage.cc: lost members that may return with a trained state
-    Duration wait_for_absentees() const;
-    void note_absence(const Peer &peer, Loss loss);
     std::uint32_t awaited_lineage(GroupId id, const std::vector<Ballot> &ballots);
-    std::string awaited_text(GroupId id, Time now) const;
-    std::string why_founders_wait(GroupId id, const std::vector<Ballot> &ballots) const;
     std::string awaited_by_island(const std::vector<Ballot> &ballots) const;
     void postpone_founding(GroupId id, Group &group, const std::string &why);
     Lineage completed(Lineage lineage, const std::vector<Ballot> &ballots);
     bool refuse_other_cut(ConnId conn, const wire::Hello &hello);
     void note_heirs(GroupId id, const std::vector<PeerId> &members);
     void on(Peer &peer, const wire::Finished &finished);
-    void end_wait(const std::string &author);
-    void on(Peer &peer, const wire::Reached &reached);
+    void on(Peer &peer, const wire::Reached &reached) { changed_ |= lineages_.on_reached(peer.id, reached); }
     void forget_runs(const std::string &author);
-
-    // In master_orders.cc.
-    Status may_order() const;
-    void give_order(RunOrder::Kind kind, const std::string &author);
-    RunOrder ending_order() const;
-    bool takes_orders(const Peer &peer) const;
-    void on_report(const Peer &peer, const wire::PeerReport &report);
-    void log_progress(PeerId id, const wire::PeerReport &report);
-    void log_outcome();
-
-    // In master_news.cc.
-    RunNews news_of(GroupId id) const;
-    RunNews news_for_joining(const Peer &peer, bool has_trainers) const;
-    void tell(Peer &peer, const RunNews &news);
-    void tell_news();
-    bool may_answer_yes() const;
-    void on(Peer &peer, const wire::NewsSeen &seen);
 
     Peer *member(PeerId id);
     const Location &location_of(PeerId id) const { return links_.end_of(id).location; }
@@ -359,13 +329,15 @@ private:
     PeerReports reports_;
     RingChooser rings_{links_, reports_, options_.links.mesh};
     ViewChanges changes_{outbox_};
+    Lineages lineages_{options_, outbox_};
+    Orders orders_{lineages_.heirs(), reports_, outbox_};
+    NewsFeed news_{lineages_, outbox_};
     std::map<PeerId, Peer> peers_;
     std::map<GroupId, std::set<PeerId>> forming_;  ///< the newcomers of fixed groups; no set is empty
     Islands islands_;                              ///< of all in peers_ that have an island
     CallBoard calls_;                              ///< of all in peers_
     Questions questions_;                          ///< of this generation
     Probing probing_;
-    RunMemory memory_;
     bool has_news_ = false;            ///< tell_news() is due, as it is with `changed_`
     std::map<GroupId, Group> groups_;  ///< every group has a member; `epoch` <= view_
     ViewNumber view_{0};
@@ -388,13 +360,10 @@ private:
 
     wire::CallOutcome run_outcome_;  ///< of the last call of the whole run
     std::uint64_t starts_ = 0;
-    OrderAccount account_;           ///< of the last order
     Duration heartbeats_late_{};     ///< on average, in a large run
     bool newcomer_ready_ = false;    ///< as of the last refresh_ready()
     std::optional<Time> ready_due_;  ///< refresh_ready() must run then
-    Time next_save_event_;
     Departures departures_;
-    std::set<GroupId> abandoned_;       ///< as RunNews::is_abandoned
     std::string closed_;                ///< why newcomers are refused; "": they are not
     bool changed_ = false;              ///< the journal is out of date
     std::optional<Recovery> recovery_;  ///< until the members of the last process are back

@@ -13,7 +13,7 @@ void Master::on_vote(Peer &peer, Call call, std::uint32_t number) {
 
 void Master::on(Peer &peer, const wire::OfferState &offer) {
     peer.offer = offer;
-    if (peer.heir && peer.heir->lineage != offer.claim.lineage.id) peer.heir.reset();  // another trainer uses its communicator
+    lineages_.note_offer(peer.id, offer.claim);
     groups_.at(peer.group).sync.note_offer(peer.id, offer.tainted);
     on_vote(peer, Call::sync_shared_state, offer.call);
 }
@@ -31,9 +31,13 @@ void Master::new_generation() {
 void Master::on(Peer &peer, const wire::AskPending &ask) {
     bool pending = false;
     if (ask.generation == generation_) {
-        pending = questions_.ask(peer.group, ask.k, newcomer_ready_ && may_answer_yes());
+        pending = questions_.ask(peer.group, ask.k, newcomer_ready_ && news_.may_answer_yes());
     }
     outbox_.send(peer.id, wire::PendingAnswer{ask.generation, ask.k, pending});
+}
+
+void Master::on(Peer &peer, const wire::NewsSeen &seen) {
+    if (news_.on_seen(peer.id) && seen.generation == generation_) questions_.restore(peer.group, seen.answered, std::nullopt);
 }
 
 void Master::decide_run(Call call, pcclResult_t code, const std::string &why) {

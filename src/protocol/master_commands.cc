@@ -10,7 +10,7 @@ Status Master::may_run(const wire::RunCommand &command) const {
         return Error{pcclInvalidUsage, "the master has restarted and waits for its members. Try again in " +
                                            pccl::to_string(options_.recovery_window)};
     }
-    if (command.action >= RunAction::save && command.action <= RunAction::finish) return may_order();
+    if (command.action >= RunAction::save && command.action <= RunAction::finish) return orders_.may_give();
     if (command.action == RunAction::let_in && !departures_.find_kept_out(&Departure::peer, PeerId{command.value})) {
         return Error{pcclInvalidArgument,
                      "peer " + std::to_string(command.value) + " is not kept out. `pccl-status` lists those that are"};
@@ -51,7 +51,9 @@ void Master::on_command(const Commanded &input) {
                                                          : " has switched off the removal of stragglers"),
                            Event::commanded);
     }
-    case RunAction::end_wait: return end_wait(author);
+    case RunAction::end_wait:
+        changed_ |= lineages_.end_wait();
+        return outbox_.log(LogLevel::info, author + " has ended the wait for lost members", Event::commanded);
     case RunAction::forget: return forget_runs(author);
     case RunAction::save: return give_order(RunOrder::Kind::save, author);
     case RunAction::pause: return give_order(RunOrder::Kind::pause, author);
@@ -61,6 +63,11 @@ void Master::on_command(const Commanded &input) {
             outbox_.send(theirs.id, wire::TraceRequest{});
         return outbox_.log(LogLevel::info, author + " has requested a trace of every peer", Event::commanded);
     }
+}
+
+void Master::give_order(RunOrder::Kind kind, const std::string &author) {
+    orders_.give(now_, kind, starts_ << 24U, author);  // each process of a run has a range of numbers of its own
+    has_news_ = true;
 }
 
 /// The peers of an island hold one copy of the model, so all of them leave. A newcomer has no work to complete, and is removed.

@@ -8,20 +8,14 @@ std::string how_to_let_in(PeerId id) { return "`pccl-ctl let-in " + std::to_stri
 
 }  // namespace
 
-void Master::note_departure(const Peer &peer, pcclResult_t code) {
+void Master::note_departure(const Peer &peer, pcclResult_t code, Loss loss) {
     using Reason = Departure::Reason;
     const wire::PeerReport &report = reports_.of(peer.id);
     const Reason reason = peer.departure.value_or(code != pcclSuccess ? Reason::lost
                                                   : report.leaving    ? Reason::preempted
                                                                       : Reason::left);
-    if (peer.heir) note_end_of_trainer(peer.group, reason == Reason::left);
+    lineages_.lose(now_, peer.id, loss, reason == Reason::left);
     if (peer.member || peer.departure) departures_.add({peer.id, location_of(peer.id).machine(), report.name, reason, now_});
-}
-
-void Master::note_end_of_trainer(GroupId group, bool by_program) {
-    if (abandoned_.size() == wire::kMaxPeers) abandoned_.erase(abandoned_.begin());
-    abandoned_.erase(group);
-    if (by_program) abandoned_.insert(group);
 }
 
 void Master::expect_departure(PeerId id, Departure::Reason reason) {
@@ -34,7 +28,7 @@ void Master::keep_out(PeerId id, const std::string &author) {
     expect_departure(id, Departure::Reason::removed);
     peers_.at(id).departure = Departure::Reason::kept_out;
     for (const PeerId each : islands_.peers_with(id))
-        tell(peers_.at(each), {.kept_out = id});
+        news_.send_kept_out(each, id);
     changed_ = true;
     remove(id, pcclInvalidUsage,
            to_string(id) + " was removed by " + author + ", who keeps its machine out. " + how_to_let_in(id));

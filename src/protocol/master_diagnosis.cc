@@ -21,6 +21,20 @@ constexpr Duration kJoinIsExplainedAfter = std::chrono::seconds(3);
 
 void Master::on(Peer &peer, const wire::ProgressReport &report) { diagnosis_.report(now_, peer.id, report); }
 
+void Master::on_report(const Peer &peer, const wire::PeerReport &report) {
+    if (!reports_.has(peer.id)) departures_.note_return(location_of(peer.id).machine(), report.name);
+    orders_.on_report(now_, peer.id, report);
+    // A peer that leaves writes its last checkpoint after the end of its loop.
+    if ((lineages_.is_heir(peer.id) || peer.departure) && report.training.checkpoint == TrainingReport::Checkpoint::saved)
+        lineages_.note_checkpoint(peer.group, report.training.checkpoint_step);
+    reports_.report(now_, peer.id, peer.group, report);
+    if (!peer.member || recovery_) return;
+    // The round trips of the report can join two sites.
+    const std::vector<std::uint32_t> &sites = groups_.at(peer.group).layout.places.sites;
+    if (!sites.empty() && sites.size() <= options_.links.mesh && std::ranges::max(sites) + 1 < sites.size())
+        changes_.note_rates(peer.group, now_ + options_.heartbeat_interval);
+}
+
 /// Adds a call of all of `members` if some are in it and others are not.
 void Master::add_call(Snapshot &snapshot, Call call, const std::vector<PeerId> &members) const {
     Snapshot::Wait wait{wire::name_of(call), {}, {}, members.size()};
@@ -32,7 +46,7 @@ void Master::add_call(Snapshot &snapshot, Call call, const std::vector<PeerId> &
             wait.missing.push_back(id);
     }
     if (wait.waiting.empty() || wait.missing.empty()) return;
-    wait.of_trainers = trains(wait.waiting.front().first);
+    wait.of_trainers = reports_.trains(wait.waiting.front().first);
     if (wait.of_trainers)
         wait.call = call == Call::sync_shared_state ? "the comparison of the models" : "the admission of newcomers";
     snapshot.waits.push_back(std::move(wait));
@@ -53,7 +67,7 @@ void Master::add_operations(Snapshot &snapshot, const std::vector<PeerId> &membe
                             members.size(),
                             !trainer_tags::purpose_of(op.tag.value).empty()};
         if (const PeerId first = waiting.begin()->first;
-            wait.of_trainers && op.tag.value >= trainer_tags::kRounds && trains(first))
+            wait.of_trainers && op.tag.value >= trainer_tags::kRounds && reports_.trains(first))
             wait.call = "the average of round " + std::to_string(reports_.of(first).training.round() + 1);
         for (const PeerId id : members) {
             if (!calls_.of(id).has_made(op)) wait.missing.push_back(id);
@@ -75,7 +89,8 @@ Snapshot Master::snapshot() const {
         all.push_back(id);
         const bool waits = calls_.of(id).call != Call::none || calls_.of(id).blocked == wire::Blocked::all;
         std::string name = to_string(id) + " at " + pccl::to_string(peer.address);
-        if (const auto &report = reports_.of(id); report.name != report.host || trains(id)) name += " (" + report.name + ")";
+        if (const auto &report = reports_.of(id); report.name != report.host || reports_.trains(id))
+            name += " (" + report.name + ")";
         snapshot.members.push_back({id, peer.group, std::move(name), now_ - peer.last_heard, waits});
     }
     for (const Call call : {Call::update_topology, Call::optimize_topology})
@@ -101,7 +116,7 @@ void Master::announce(const std::vector<Finding> &findings) {
                                          : about == peers_.end() || peer.group == about->second.group ||
                                                CallBoard::needs_whole_run(calls_.of(id).call);
             // A slow connection makes each link of its peer slow.
-            if (line.kind == Finding::Kind::slow_link && trains(id) && id != line.about) continue;
+            if (line.kind == Finding::Kind::slow_link && reports_.trains(id) && id != line.about) continue;
             if (peer.member && waits) outbox_.send(peer.id, wire::Notice{line.text.substr(0, wire::kMaxText)});
         }
     }
@@ -110,7 +125,7 @@ void Master::announce(const std::vector<Finding> &findings) {
 /// A trainer that waits for its admission would otherwise look as if it hangs.
 void Master::explain_to_newcomers(const RunSnapshot &run) {
     for (auto &[id, peer] : peers_) {
-        if (peer.member || !trains(id) || now_ - peer.joined < kJoinIsExplainedAfter) continue;
+        if (peer.member || !reports_.trains(id) || now_ - peer.joined < kJoinIsExplainedAfter) continue;
         if (const Awaited awaited = awaited_by(run, run.peers.at(id)); peer.explained.insert(awaited.cause).second)
             outbox_.send(peer.id, wire::Notice{"this peer has not joined yet: " + awaited.text});
     }

@@ -26,17 +26,14 @@ Record Master::record() const {
     record.answer = run_outcome_;
     record.closed = closed_;
     record.kept_out = departures_.kept_out();
-    record.runs = memory_.runs();
+    lineages_.add_to(record);
     for (const auto &[id, peer] : peers_) {
         if (peer.member) {
             const LinkEnd &end = links_.end_of(id);
             record.members.push_back(
                 {id, peer.group, peer.secret, peer.address, end.lanes, peer.island, peer.island_peers, end.site});
         }
-        if (peer.heir) record.heirs.push_back(*peer.heir);
     }
-    for (const auto &absentee : memory_.absentees.all())
-        record.heirs.push_back(absentee.heir);
     for (const auto &[id, group] : groups_) {
         const StateSync &sync = group.sync;
         wire::View view = view_of(group);
@@ -82,6 +79,7 @@ void Master::restore(const Record &record) {
         peer.island_peers = known.island_peers;
         peer.member = true;
         outbox_.add(peer.id);
+        orders_.add(peer.id);
         calls_.add(peer.id, peer.group, Call::none, {});
         (void)links_.add(
             peer.id,
@@ -104,14 +102,7 @@ void Master::restore(const Record &record) {
         group.sync.restore(known);
         group.graph = GossipGraph(known.graph);
     }
-    memory_.restore(record.runs);
-    for (const Heir &heir : record.heirs) {
-        memory_.synchronized(heir.group, {Standing::member, {heir.lineage}, 0, {}}, false);  // a journal of 2.2.0 has no runs
-        if (Peer *peer = member(heir.id))
-            peer->heir = heir;
-        else
-            memory_.absentees.add(heir, std::nullopt);
-    }
+    lineages_.restore(record);
     for (const PathRecord &path : record.paths)
         links_.restore_bandwidth(path);
     if (!peers_.empty()) recovery_.emplace();

@@ -41,12 +41,12 @@ RunSnapshot Master::run_snapshot(Time now) const {
             run.probes->senders.push_back(probe.from);
     }
     std::set<GroupId> asked;
-    for (const auto &absentee : memory_.absentees.all()) {
+    for (const auto &absentee : lineages_.memory().absentees.all()) {
         if (run.awaited.empty() && asked.insert(absentee.heir.group).second)
-            run.awaited = awaited_text(absentee.heir.group, now_);
+            run.awaited = lineages_.awaited_text(now_, absentee.heir.group);
     }
     // The latest comes last. A visitor without a model founds a run without a step, which must not hide the one before it.
-    for (const KnownRun &known : memory_.runs()) {
+    for (const KnownRun &known : lineages_.memory().runs()) {
         const bool is_visit = known.record.furthest.inner == 0 && known.finishers != 0;
         if (!is_visit || !run.records.contains(known.group)) run.records[known.group] = known.record;
     }
@@ -57,8 +57,8 @@ RunStatus Master::status(Time now) const {
     RunStatus status = status_of(run_snapshot(now));
     for (const Departure &one : departures_.all())
         status.departures.emplace_back(one, one.at == Time{} ? std::nullopt : std::optional(now - one.at));
-    status.account = account_;
-    status.order_age = now - account_.given_at();
+    status.account = orders_.account();
+    status.order_age = now - orders_.account().given_at();
     return status;
 }
 

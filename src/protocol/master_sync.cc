@@ -23,21 +23,18 @@ bool Master::try_sync(GroupId id, Group &group) {
         postpone_founding(id, group, why);
         return true;
     }
-    Election election = elect(sync.history(), ballots, awaited, memory_.entries_of(id));
+    Election election = elect(sync.history(), ballots, awaited, lineages_.memory().entries_of(id));
     if (!election.violations.empty()) {
         if (const std::uint32_t by = election.violations.front().displaced_by)
-            memory_.displace(id, sync.history().lineage.id, by);
-        for (const Violation &violation : election.violations) {
-            RunNews news = peers_.at(violation.peer).news;
-            news.further_step = violation.further_step;
-            tell(peers_.at(violation.peer), news);
-        }
+            lineages_.displace(id, sync.history().lineage.id, by);
+        for (const Violation &violation : election.violations)
+            news_.send_further_step(violation.peer, violation.further_step);
         for (const auto &[peer, why, code, displaced_by, further_step] : election.violations)
             remove(peer, code, why, code == pcclInvalidUsage || displaced_by != 0 ? Loss::for_good : Loss::cut_off);
         return true;
     }
     if (election.failure.code() == kMembersAwaited) {
-        postpone_founding(id, group, why_founders_wait(id, ballots));
+        postpone_founding(id, group, lineages_.why_founders_wait(now_, id, ballots));
         return true;
     }
     if (!election.failure) {

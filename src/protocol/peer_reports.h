@@ -30,6 +30,8 @@ public:
     bool has(PeerId id) const { return entries_.contains(id); }
     /// An empty report if the peer has sent none.
     const wire::PeerReport &of(PeerId id) const;
+    /// Returns whether the peer has reported a trainer.
+    bool trains(PeerId id) const { return of(id).training.phase != TrainingReport::Phase::none; }
     /// Sums over all peers of the run since this master began, including those that have left.
     struct Totals {
         std::uint64_t operations = 0, sent = 0, received = 0, duration_us = 0, communicating_us = 0;

@@ -50,7 +50,7 @@ bool Peer::has_master_ended(Ending ending) {
            (ending_ == Ending::closed || now_ - down_since_ >= kRejectionsEnd);
 }
 
-/// See master_news.cc.
+/// See news_feed.h.
 void Peer::answer_own_questions() {
     while (answers_itself() && !questions_.empty())
         on(wire::PendingAnswer{questions_.front().generation, questions_.front().k, false});

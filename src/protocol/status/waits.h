@@ -1,6 +1,6 @@
 // The waits of members that have no fault as their cause: for whom they wait, why, and how far that peer is.
 //
-// Each is a Finding, so the status and the log have the same words. diagnosis.h has the faults, and master_lineage.cc the wait
+// Each is a Finding, so the status and the log have the same words. diagnosis.h has the faults, and lineages.h the wait
 // for lost members.
 #pragma once
 
