@@ -15,10 +15,6 @@ namespace {
 constexpr std::uint64_t kPeersReserved = 64;
 constexpr std::size_t kAlwaysChecked = 12;  ///< peers
 constexpr Duration kCheckInterval = std::chrono::seconds(1);
-constexpr int kAveraged = 64;       ///< heartbeats in the average of their delay
-constexpr int kLatePerAverage = 4;  ///< heartbeats can be this many times later than the average
-/// A peer whose connection a router has reset notices the silence, and comes back, within this many heartbeats.
-constexpr int kReconnectHeartbeats = 6;
 constexpr std::size_t kMaxUnacknowledged = 65536;  ///< messages to a peer behind a router
 
 /// Members can have received numbers of the last process, so each process of a run has a range of its own.
@@ -48,9 +44,9 @@ void Master::step(Time now, const MasterInput &input, MasterEffects &effects) {
     // If this process was stopped, it could not receive: its peers were not silent.
     const Duration stopped = now_ != Time{} && now - now_ > options_.heartbeat_timeout / 2 ? now - now_ : Duration(0);
     now_ = now;
-    if (stopped > Duration(0)) excuse_silence(stopped);
+    if (stopped > Duration(0)) silence_.excuse(now_, stopped);
     if (const auto *m = std::get_if<BytesReceived>(&input)) {
-        if (const auto id = outbox_.peer_at(m->conn)) peers_.at(*id).last_heard = now_;
+        if (const auto id = outbox_.peer_at(m->conn)) silence_.set_last_heard(*id, now_);
         outbox_.write_to(nullptr);
         return;  // decides nothing
     }
@@ -78,11 +74,11 @@ void Master::step(Time now, const MasterInput &input, MasterEffects &effects) {
 }
 
 Time Master::next_timeout() const {
-    Time next = std::min(next_heartbeat_, next_silence_);
-    if (recovery_) next = std::min(next_heartbeat_, recovery_->deadline());
+    Time next = std::min(silence_.next_heartbeat(), silence_.next_look());
+    if (recovery_) next = std::min(silence_.next_heartbeat(), recovery_->deadline());
     if (const auto deadline = new_connections_.next_deadline()) next = std::min(next, *deadline);
     if (const auto due = calls_.next_check()) next = std::min(next, *due);
-    if (ready_due_) next = std::min(next, *ready_due_);
+    if (const auto due = readiness_.due()) next = std::min(next, *due);
     if (const auto due = changes_.due()) next = std::min(next, *due);
     if (const auto deadline = probing_.deadline()) next = std::min(next, *deadline);
     return next;
@@ -104,13 +100,11 @@ void Master::on_disconnected(const Disconnected &input) {
     outbox_.detach(id);
     Peer &peer = peers_.at(id);
     if (recovery_) return disconnect_again(peer);
-    if (outbox_.is_reachable(id) && (input.broken || peer.reconnects)) {  // remove_silent() ends the wait
-        const Duration grace = kReconnectHeartbeats * options_.heartbeat_interval;
-        if (!peer.reconnects) peer.returns_by = now_ + grace;
-        next_silence_ = std::min(next_silence_, lost_at(peer));
+    if (outbox_.is_reachable(id) && (input.broken || silence_.reconnects(id))) {  // remove_silent() ends the wait
+        silence_.await_return(now_, id);
         return outbox_.log(LogLevel::info, to_string(id) + " can be behind a router, and may come back: " + input.why);
     }
-    const Loss loss = peer.reconnects ? Loss::cut_off : input.broken ? Loss::brief : Loss::for_good;
+    const Loss loss = silence_.reconnects(id) ? Loss::cut_off : input.broken ? Loss::brief : Loss::for_good;
     remove(id, pcclMasterConnectionFailed, to_string(id) + " was lost: " + input.why, loss);
 }
 
@@ -128,7 +122,7 @@ constexpr bool kMemberOnly =
 void Master::on_message(const Received &input) {
     if (const auto id = outbox_.peer_at(input.conn)) {
         Peer &peer = peers_.at(*id);
-        peer.last_heard = now_;
+        silence_.set_last_heard(peer.id, now_);
         if (auto &replay = outbox_.replay_of(*id)) replay->note_received(input.message);
         if (const auto *report = std::get_if<wire::PeerReport>(&input.message)) return on_report(peer, *report);
         if (refuse_if_behind(peer, input.message)) return;
@@ -182,9 +176,7 @@ void Master::attach(Peer &peer, ConnId conn, const wire::Hello &hello) {
     outbox_.attach(peer.id, conn);
     links_.relocate(peer.id, {hello.advertised, new_connections_.origin_of(conn), hello.reach});
     peer.address = location_of(peer.id).address();
-    peer.last_heard = now_;
-    peer.returns_by.reset();
-    peer.reconnects = false;
+    silence_.on_connection(now_, peer.id, hello.fixed);
     peer.cut = hello.cut;
     peer.fixed = hello.fixed;
     new_connections_.remove(conn);
@@ -216,6 +208,7 @@ void Master::on_hello(ConnId conn, const wire::Hello &hello) {
     peer.island_peers = hello.island_peers;
     peer.joined = now_;
     outbox_.add(peer.id);
+    silence_.add(peer.id);
     const auto partners =
         links_.add(peer.id, {hello.group, location, std::min<std::uint32_t>(hello.lanes, wire::kMaxLanes), hello.site});
     attach(peer, conn, hello);
@@ -243,24 +236,18 @@ void Master::welcome(Peer &peer, bool continued) {
     auto &replay = outbox_.replay_of(peer.id);
     if (!continued) replay = keeps ? std::optional(Replay<wire::ToPeer>()) : std::nullopt;
     const auto ms = [](Duration d) { return static_cast<std::uint32_t>(d.count() / 1000); };
-    outbox_.send(peer.id,
-                 wire::Welcome{wire::kVersion, run_, peer.id, peer.secret, ms(options_.heartbeat_interval), ms(own_timeout(peer)),
-                               options_.journal, starts_, replay.has_value(), continued, continued ? replay->received() : 0});
+    outbox_.send(peer.id, wire::Welcome{wire::kVersion, run_, peer.id, peer.secret, ms(options_.heartbeat_interval),
+                                        ms(silence_.timeout_of(peer.id)), options_.journal, starts_, replay.has_value(),
+                                        continued, continued ? replay->received() : 0});
 }
 
 void Master::on(Peer &peer, const wire::Heartbeat &heartbeat) {
-    if (peers_.size() > kLargeRun && peer.clock_arrived != Time{}) {
-        const Duration late = now_ - peer.clock_arrived - options_.heartbeat_interval;
-        heartbeats_late_ += (std::clamp(late, Duration(0), options_.heartbeat_timeout) - heartbeats_late_) / kAveraged;
-    }
-    peer.reconnects = heartbeat.reconnects;
+    silence_.on_heartbeat(now_, peer.id, heartbeat);
     if (auto &replay = outbox_.replay_of(peer.id)) {
         const bool is_possible = heartbeat.received == 0 || replay->acknowledge(heartbeat.received);
         if (!is_possible || replay->unacknowledged().size() > kMaxUnacknowledged)
             return break_protocol(peer.id, "a wrong count of messages");
     }
-    peer.clock_us = heartbeat.clock_us;
-    peer.clock_arrived = now_;
     if (peer.fixed.size != 0) send_heartbeat(peer);
     if (!peer.member || heartbeat.epoch != groups_.at(peer.group).epoch) return;
     TagCounts &tags = groups_.at(peer.group).tags;
@@ -268,10 +255,7 @@ void Master::on(Peer &peer, const wire::Heartbeat &heartbeat) {
 }
 
 void Master::send_heartbeat(const Peer &peer) {
-    wire::Heartbeat beat;
-    beat.clock_us = static_cast<std::uint64_t>(now_.since_origin.count());
-    beat.echo_us = peer.clock_us;
-    beat.echo_age_us = static_cast<std::uint64_t>((now_ - peer.clock_arrived).count());
+    wire::Heartbeat beat = silence_.heartbeat_for(now_, peer.id);
     if (const auto &replay = outbox_.replay_of(peer.id)) beat.received = replay->received();
     outbox_.send(peer.id, beat);
 }
@@ -280,43 +264,18 @@ void Master::send_heartbeat(const Peer &peer) {
 /// system reset the connection, which looks like the fault of a router.
 void Master::send_heartbeats() {
     for (const auto &[id, peer] : peers_) {
-        const bool is_paused = now_ - peer.clock_arrived >= kHeartbeatsOfPause * options_.heartbeat_interval;
+        const bool is_paused = now_ - silence_.last_heartbeat(id) >= kHeartbeatsOfPause * options_.heartbeat_interval;
         if (peer.fixed.size == 0 || is_paused) send_heartbeat(peer);
     }
     relays_.watch(now_);
     new_connections_.send_heartbeats_to_postponed();
 }
 
-/// This process could not receive for this time, so its peers were not silent.
-void Master::excuse_silence(Duration time) {
-    for (auto &[id, peer] : peers_) {
-        peer.last_heard = std::min(now_, peer.last_heard + time);
-        if (peer.returns_by) peer.returns_by = *peer.returns_by + time;
-    }
-}
-
-/// The time at which the peer is removed unless bytes arrive from it.
-Time Master::lost_at(const Peer &peer) const {
-    const Time silent_too_long = peer.last_heard + silence_limit(peer);
-    return peer.returns_by ? std::min(*peer.returns_by, silent_too_long) : silent_too_long;
-}
-
-Duration Master::own_timeout(const Peer &peer) const {
-    const bool has_own = peer.fixed.size != 0 && peer.fixed.silence_ms != 0;
-    return has_own ? std::chrono::milliseconds(peer.fixed.silence_ms) : options_.heartbeat_timeout;
-}
-
-/// Where hundreds of processes share a few cores, all are late, and none is lost.
-Duration Master::silence_limit(const Peer &peer) const {
-    return own_timeout(peer) + (peers_.size() > kLargeRun ? kLatePerAverage * heartbeats_late_ : Duration(0));
-}
-
 void Master::on_tick() {
     // A busy master comes late to its ticks, and to the messages that wait in its sockets.
-    if (const Duration late = now_ - next_timeout(); late > options_.heartbeat_interval) excuse_silence(late);
+    if (const Duration late = now_ - next_timeout(); late > options_.heartbeat_interval) silence_.excuse(now_, late);
     new_connections_.refuse_overdue(now_);
-    if (now_ >= next_heartbeat_) {
-        next_heartbeat_ = now_ + options_.heartbeat_interval;
+    if (silence_.take_heartbeat(now_)) {
         send_heartbeats();
         diagnose();
         if (!recovery_) links_.begin_trials(now_);
@@ -325,7 +284,7 @@ void Master::on_tick() {
     if (serves_fixed_groups()) excuse_suspended_groups();
     remove_silent();
     changed_ |= lineages_.expire(now_);
-    if (ready_due_ && now_ >= *ready_due_) refresh_ready();
+    if (const auto due = readiness_.due(); due && now_ >= *due) refresh_ready();
     refuse_unreachable();
     refuse_incomplete_islands();
     const bool needs_links = serves_fixed_groups() && any_frozen();  // see awaits_links()
@@ -337,20 +296,12 @@ void Master::on_tick() {
 }
 
 void Master::remove_silent() {
-    std::vector<PeerId> silent;
-    next_silence_ = next_heartbeat_ + options_.heartbeat_timeout;
-    for (const auto &[id, peer] : peers_) {
-        if (now_ >= lost_at(peer))
-            silent.push_back(id);
-        else
-            next_silence_ = std::min(next_silence_, lost_at(peer));
-    }
-    for (const PeerId id : silent) {
+    for (const PeerId id : silence_.find_silent(now_)) {
         const auto found = peers_.find(id);
         if (found == peers_.end()) continue;  // removed with a peer of its island
         const Peer &peer = found->second;
         std::string why = to_string(id) + " at " + pccl::to_string(peer.address) + " was removed: silent for " +
-                          pccl::to_string(now_ - peer.last_heard) + " (limit " + pccl::to_string(silence_limit(peer)) +
+                          pccl::to_string(now_ - silence_.last_heard(id)) + " (limit " + pccl::to_string(silence_.limit_of(id)) +
                           (peer.fixed.size != 0 ? wire::kSilenceAdvice : "") + ")";
         if (!outbox_.is_connected(peer.id)) why = to_string(id) + " was lost: its connection broke, and it did not come back";
         if (const auto evidence = diagnosis_.evidence_on(now_, id); !evidence.empty()) why.append("; ").append(evidence);
@@ -387,6 +338,8 @@ Master::Peer Master::forget(PeerId id, pcclResult_t code, const std::string &why
     outbox_.log(code == pcclSuccess ? LogLevel::info : LogLevel::warn, why, code == pcclSuccess ? Event::left : Event::lost, id);
     outbox_.remove(id, code, why);
     peers_.erase(found);
+    silence_.remove(id);
+    readiness_.forget(id);
     last_departure_ = now_;
     stop_forming(peer);
     note_departure(peer, code, loss);
@@ -406,7 +359,7 @@ Master::Peer Master::forget(PeerId id, pcclResult_t code, const std::string &why
 
 void Master::admit(Peer &peer) {
     peer.member = true;
-    peer.ready = false;
+    readiness_.forget(peer.id);
     islands_.admit(peer.id);
     links_.admit(peer.id);
     news_.send_for_admission(now_, peer.id, peer.group, orders_.of(peer.id));
@@ -470,7 +423,7 @@ void Master::tell_news() {
         const bool is_alone_in_group = peer.member && groups_.at(peer.group).layout.ring.size() == 1;
         readers.push_back({id, peer.group, peer.member, is_alone_in_group, peer.catch_up, orders_.of(id)});
     }
-    news_.publish(now_, readers, newcomer_ready_, questions_.has_yes());
+    news_.publish(now_, readers, readiness_.is_any_ready(), questions_.has_yes());
 }
 
 Master::Peer *Master::member(PeerId id) {
@@ -508,7 +461,7 @@ void Master::check_invariants() const {
         // A member of the last process can be without a connection until the recovery window ends, and so can a peer behind a
         // router.
         PCCL_ASSERT(outbox_.is_reachable(id) || (peer.member && recovery_));
-        PCCL_ASSERT(!(peer.member && peer.ready));
+        PCCL_ASSERT(!(peer.member && readiness_.is_ready(id)));
         // A newcomer waits in pcclConnect until it is admitted, a member never does.
         PCCL_ASSERT((calls_.of(id).call == Call::connect) == !peer.member);
         if (peer.member) members[peer.group].insert(id);

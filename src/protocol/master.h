@@ -39,12 +39,14 @@
 #include "protocol/peer_reports.h"
 #include "protocol/probing.h"
 #include "protocol/questions.h"
+#include "protocol/readiness.h"
 #include "protocol/record.h"
 #include "protocol/recovery.h"
 #include "protocol/relay_pool.h"
 #include "protocol/ring_chooser.h"
 #include "protocol/ring_layout.h"
 #include "protocol/run_status.h"
+#include "protocol/silence_watch.h"
 #include "protocol/state_sync.h"
 #include "protocol/status/waits.h"
 #include "protocol/tag_round.h"
@@ -99,22 +101,15 @@ private:
         GroupId group;
         Secret secret{};
         SocketAddress address;
-        bool reconnects = false;  ///< it has announced the end of its connection
         bool member = false;
-        bool fits = false;                           ///< newcomers: some ring includes it
-        bool ready = false;                          ///< newcomers: it can be admitted now, with its island
         wire::CatchUp catch_up;                      ///< newcomers
         std::optional<Departure::Reason> departure;  ///< if that is known before it goes
         std::uint64_t island = 0;                    ///< as in wire::Hello
         std::uint32_t island_peers = 0;
-        std::string cut;                 ///< as in wire::Hello, until its training ends
-        wire::FixedGroup fixed;          ///< as in wire::Hello
-        Time joined;                     ///< when it came, or came back to a restarted master
-        Time last_heard;                 ///< when bytes last arrived from it
-        std::optional<Time> returns_by;  ///< set while it has a short time to replace a broken connection
-        wire::OfferState offer;          ///< valid while its call is sync_shared_state
-        std::uint64_t clock_us = 0;      ///< of its last heartbeat
-        Time clock_arrived;
+        std::string cut;                     ///< as in wire::Hello, until its training ends
+        wire::FixedGroup fixed;              ///< as in wire::Hello
+        Time joined;                         ///< when it came, or came back to a restarted master
+        wire::OfferState offer;              ///< valid while its call is sync_shared_state
         std::set<Awaited::Cause> explained;  ///< newcomers: it has had a Notice for these
     };
     struct Group {
@@ -145,9 +140,6 @@ private:
     void send_heartbeats();
     void on_tick();
     void remove_silent();
-    void excuse_silence(Duration time);
-    Duration own_timeout(const Peer &peer) const;
-    Duration silence_limit(const Peer &peer) const;
     void admit(Peer &peer);
     void admit_first();
     std::vector<PeerId> first_of_run() const;
@@ -169,7 +161,6 @@ private:
     bool awaits_links(const std::vector<PeerId> &members, const GroupFreeze &freeze) const;
     void excuse_suspended_groups();
     void note_lost_rank(const Peer &peer);
-    Time lost_at(const Peer &peer) const;
     std::vector<PeerId> absent_from_call_of(const Peer &peer) const;
 
     // master_recovery.cc: recovery after the last master has ended
@@ -197,9 +188,6 @@ private:
     void on(Peer &peer, const wire::CatchUp &state);
     void renew_link(PeerId a, PeerId b);
     void refresh_ready();
-    void fit_newcomers(const std::set<PeerId> &absent);
-    void fit_some(const std::vector<PeerId> &members, const std::vector<PeerId> &newcomers);
-    void fit_many(const std::vector<PeerId> &members, std::vector<PeerId> newcomers);
     bool can_change(GroupId id) const;
     void refuse_unreachable();
     void refuse_incomplete_islands();
@@ -320,21 +308,22 @@ private:
     std::function<Secret()> random_;
     Secret run_;
     Time now_;
-    Time next_heartbeat_;
 
     Outbox outbox_;
     NewConnections new_connections_{outbox_};
+    SilenceWatch silence_{options_};
     RelayPool relays_{options_, outbox_};
     LinkMaker links_;
     PeerReports reports_;
     RingChooser rings_{links_, reports_, options_.links.mesh};
+    Islands islands_;
+    Readiness readiness_{links_.book(), islands_, options_.links.mesh};
     ViewChanges changes_{outbox_};
     Lineages lineages_{options_, outbox_};
     Orders orders_{lineages_.heirs(), reports_, outbox_};
     NewsFeed news_{lineages_, outbox_};
     std::map<PeerId, Peer> peers_;
     std::map<GroupId, std::set<PeerId>> forming_;  ///< the newcomers of fixed groups; no set is empty
-    Islands islands_;                              ///< of all in peers_ that have an island
     CallBoard calls_;                              ///< of all in peers_
     Questions questions_;                          ///< of this generation
     Probing probing_;
@@ -356,13 +345,9 @@ private:
     Life life_ = Life::standing;
     RankLosses last_rank_;
     Time last_departure_;  ///< of any peer
-    Time next_silence_;    ///< no peer can exceed the heartbeat timeout before this time
 
     wire::CallOutcome run_outcome_;  ///< of the last call of the whole run
     std::uint64_t starts_ = 0;
-    Duration heartbeats_late_{};     ///< on average, in a large run
-    bool newcomer_ready_ = false;    ///< as of the last refresh_ready()
-    std::optional<Time> ready_due_;  ///< refresh_ready() must run then
     Departures departures_;
     std::string closed_;                ///< why newcomers are refused; "": they are not
     bool changed_ = false;              ///< the journal is out of date

@@ -31,7 +31,7 @@ void Master::new_generation() {
 void Master::on(Peer &peer, const wire::AskPending &ask) {
     bool pending = false;
     if (ask.generation == generation_) {
-        pending = questions_.ask(peer.group, ask.k, newcomer_ready_ && news_.may_answer_yes());
+        pending = questions_.ask(peer.group, ask.k, readiness_.is_any_ready() && news_.may_answer_yes());
     }
     outbox_.send(peer.id, wire::PendingAnswer{ask.generation, ask.k, pending});
 }
@@ -53,11 +53,11 @@ void Master::call_done(Peer &peer, pcclResult_t code, const std::string &why, st
 
 bool Master::try_update() {
     if (groups_.empty() || any_frozen() || !calls_.all_in(Call::update_topology)) return false;
-    if (ready_due_) refresh_ready();
+    if (readiness_.due()) refresh_ready();
     std::set<GroupId> grown;
     std::string names;
     for (auto &[id, peer] : peers_) {
-        if (peer.member || !peer.ready) continue;
+        if (peer.member || !readiness_.is_ready(id)) continue;
         admit(peer);
         grown.insert(peer.group);
         names += (names.empty() ? "" : ", ") + to_string(id);

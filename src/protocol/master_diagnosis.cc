@@ -91,7 +91,7 @@ Snapshot Master::snapshot() const {
         std::string name = to_string(id) + " at " + pccl::to_string(peer.address);
         if (const auto &report = reports_.of(id); report.name != report.host || reports_.trains(id))
             name += " (" + report.name + ")";
-        snapshot.members.push_back({id, peer.group, std::move(name), now_ - peer.last_heard, waits});
+        snapshot.members.push_back({id, peer.group, std::move(name), now_ - silence_.last_heard(id), waits});
     }
     for (const Call call : {Call::update_topology, Call::optimize_topology})
         add_call(snapshot, call, all);

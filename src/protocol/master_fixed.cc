@@ -78,8 +78,7 @@ bool Master::is_complete(const std::vector<PeerId> &members) const {
 
 /// True while a link that broke in this freeze can still come back, so that the group stays as it was.
 bool Master::awaits_links(const std::vector<PeerId> &members, const GroupFreeze &freeze) const {
-    if (!is_complete(members) || freeze.is_aborted() || now_ - freeze.since() >= silence_limit(peers_.at(members.front())))
-        return false;
+    if (!is_complete(members) || freeze.is_aborted() || now_ - freeze.since() >= silence_.limit_of(members.front())) return false;
     const auto is_broken = [&](const auto &entry) {
         return entry.second->state != LinkBook::State::up && entry.second->broke_at >= freeze.since();
     };
@@ -102,17 +101,17 @@ void Master::excuse_suspended_groups() {
     const Time recently = now_ + -kHeartbeatsOfPause * options_.heartbeat_interval;
     std::map<GroupId, std::vector<PeerId>> paused;
     for (const auto &[id, peer] : peers_) {
-        if (peer.member && outbox_.is_connected(peer.id) && peer.last_heard <= recently) paused[peer.group].push_back(id);
+        if (peer.member && outbox_.is_connected(peer.id) && silence_.last_heard(id) <= recently) paused[peer.group].push_back(id);
     }
     for (const auto &[group, members] : paused) {
         if (!is_complete(members) || forming_.contains(group)) continue;
         Time heard;
         for (const PeerId id : members)
-            heard = std::max({heard, peers_.at(id).clock_arrived, peers_.at(id).joined});
+            heard = std::max({heard, silence_.last_heartbeat(id), peers_.at(id).joined});
         const bool has_vanished = heard < last_rank_.silence;
         if (!has_vanished && !waits_for_silent_group(life_, heard < last_departure_)) continue;
         for (const PeerId id : members)
-            peers_.at(id).last_heard = has_vanished ? std::min(heard, peers_.at(id).last_heard) : recently;
+            silence_.set_last_heard(id, has_vanished ? std::min(heard, silence_.last_heard(id)) : recently);
     }
 }
 

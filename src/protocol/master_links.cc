@@ -3,17 +3,7 @@
 
 #include <algorithm>
 
-#include "protocol/ring_candidates.h"
-
 namespace pccl::protocol {
-namespace {
-
-constexpr std::size_t kSmallRun = 32;  ///< peers
-
-/// The time between two looks at the newcomers of a large run. A look at n peers takes about n times 10 us.
-Duration ready_interval(std::size_t peers) { return std::chrono::milliseconds(50) * std::max<std::size_t>(1, peers / 250); }
-
-}  // namespace
 
 void Master::on_relay(ConnId conn, const wire::OfferRelay &offer) {
     if (new_connections_.refuse_if_incompatible(now_, conn, offer.magic, offer.version)) return;
@@ -63,11 +53,8 @@ void Master::set_ring(GroupId id, const std::vector<PeerId> &ring) {
     changes_.note_new_ring(id);
 }
 
-/// Newcomers can be ready now, or not any more. In a large run thousands of links come up in a second, and the newcomers are
-/// looked at together.
 void Master::newcomers_changed() {
-    if (peers_.size() <= kSmallRun) return refresh_ready();
-    if (!ready_due_) ready_due_ = now_ + ready_interval(peers_.size());
+    if (!readiness_.postpone(now_, peers_.size())) refresh_ready();
 }
 
 void Master::on(Peer &peer, const wire::CatchUp &state) {
@@ -81,85 +68,15 @@ void Master::on(Peer &peer, const wire::CatchUp &state) {
 }
 
 void Master::refresh_ready() {
-    ready_due_.reset();
-    if (serves_fixed_groups()) return;  // see admit_fixed()
-    fit_newcomers({});
-    for (auto &[id, peer] : peers_)
-        peer.fits = peer.ready;
-    // An island is admitted whole. If one of its peers is missing or fits into no ring, the others also count as absent. That can
-    // in turn leave other newcomers without a ring, so this repeats until no more are absent.
-    std::set<PeerId> absent;
-    for (const auto &[id, peer] : peers_) {
-        if (!peer.member && peer.catch_up.holds && groups_.contains(peer.group)) absent.insert(id);
+    std::vector<Readiness::Candidate> candidates;
+    // admit_fixed() admits a fixed group as a whole, so its newcomers are never ready.
+    if (!serves_fixed_groups()) {
+        for (const auto &[id, peer] : peers_)
+            candidates.push_back(
+                {id, peer.group, peer.member, !peer.member && peer.catch_up.holds && groups_.contains(peer.group)});
     }
-    if (!absent.empty()) fit_newcomers(absent);
-    for (;;) {
-        std::set<PeerId> ready;
-        for (const auto &[id, peer] : peers_) {
-            if (peer.ready) ready.insert(id);
-        }
-        const std::size_t before = absent.size();
-        absent.merge(islands_.blocked(ready));
-        if (absent.size() == before) break;
-        fit_newcomers(absent);
-    }
-    const bool is_any_ready = std::ranges::any_of(peers_, [](const auto &entry) { return entry.second.ready; });
-    has_news_ |= std::exchange(newcomer_ready_, is_any_ready) != is_any_ready;
+    has_news_ |= readiness_.refresh(now_, candidates);
     refuse_unreachable();
-}
-
-/// Marks as ready the newcomers that could be admitted if the newcomers in `absent` were not there.
-void Master::fit_newcomers(const std::set<PeerId> &absent) {
-    std::map<GroupId, std::vector<PeerId>> members, newcomers;
-    for (auto &[id, peer] : peers_) {
-        peer.ready = false;
-        if (!absent.contains(id)) (peer.member ? members : newcomers)[peer.group].push_back(id);
-    }
-    for (const auto &[group, waiting] : newcomers) {
-        if (members[group].size() + waiting.size() <= kSmallRun)
-            fit_some(members[group], waiting);
-        else
-            fit_many(members[group], waiting);
-    }
-}
-
-void Master::fit_some(const std::vector<PeerId> &members, const std::vector<PeerId> &newcomers) {
-    RingCandidates joined(links_.book(), options_.links.mesh);
-    for (const PeerId id : members)
-        joined.include(id);
-    const auto make_ready = [&](const std::vector<PeerId> &fitting) {
-        if (!joined.add(fitting, now_)) return false;
-        for (const PeerId id : fitting)
-            peers_.at(id).ready = true;
-        return true;
-    };
-    make_ready(newcomers);  // a ring can need several of them
-    // If not all fit together, try each one. One newcomer can make a ring with another possible, so this repeats until nothing
-    // changes.
-    for (bool changed = true; changed;) {
-        changed = false;
-        for (const PeerId id : newcomers)
-            changed = (!peers_.at(id).ready && make_ready({id})) || changed;
-    }
-}
-
-/// In a large group, newcomers are ready as soon as most of their links are up, because one of many links can take long. Those
-/// with the fewest links wait if no ring includes all.
-void Master::fit_many(const std::vector<PeerId> &members, std::vector<PeerId> newcomers) {
-    std::map<PeerId, std::size_t> links;
-    for (const PeerId id : newcomers)
-        links[id] = links_.book().linked_to(id).size();
-    std::erase_if(newcomers, [&](PeerId id) { return links[id] < 2 || 2 * links[id] < links_.book().of(id).size(); });
-    std::ranges::stable_sort(newcomers, std::ranges::greater(), [&](PeerId id) { return links[id]; });
-    for (; !newcomers.empty(); newcomers.resize(newcomers.size() * 3 / 4)) {
-        std::vector<PeerId> all = members;
-        all.insert(all.end(), newcomers.begin(), newcomers.end());
-        std::ranges::sort(all);
-        if (!links_.book().has_ring(all, now_)) continue;
-        for (const PeerId id : newcomers)
-            peers_.at(id).ready = true;
-        return;
-    }
 }
 
 /// True if waiting can help newcomers of the group: its members change, or a link is being made. The link of another newcomer can
@@ -176,11 +93,11 @@ bool Master::can_change(GroupId id) const {
 
 /// Refuses newcomers that no ring includes, once waiting cannot help.
 void Master::refuse_unreachable() {
-    if (ready_due_ || serves_fixed_groups()) return;  // it is not known at present whether they fit
+    if (readiness_.due() || serves_fixed_groups()) return;  // it is not known at present whether they fit
     std::vector<PeerId> unreachable;
     std::map<GroupId, bool> waits;  // the answer is the same for all newcomers of a group, and takes long in a large one
     for (const auto &[id, peer] : peers_) {
-        if (peer.member || peer.fits || now_ - calls_.of(id).since < options_.misuse_grace) continue;
+        if (peer.member || readiness_.fits(id) || now_ - calls_.of(id).since < options_.misuse_grace) continue;
         const auto [answer, fresh] = waits.try_emplace(peer.group, false);
         if (fresh) answer->second = can_change(peer.group);
         if (!answer->second && !links_.link_more(now_, {id})) unreachable.push_back(id);

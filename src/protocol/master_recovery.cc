@@ -79,6 +79,7 @@ void Master::restore(const Record &record) {
         peer.island_peers = known.island_peers;
         peer.member = true;
         outbox_.add(peer.id);
+        silence_.add(peer.id);
         orders_.add(peer.id);
         calls_.add(peer.id, peer.group, Call::none, {});
         (void)links_.add(
@@ -210,7 +211,7 @@ void Master::finish_recovery() {
                 "this master takes the place of one that ended: " + std::to_string(reports.size()) + " of " +
                     std::to_string(peers_.size()) + " members came back to view " + std::to_string(view_.value),
                 Event::restarted);
-    next_silence_ = now_;
+    silence_.look_at(now_);
     apply_run_knowledge(reports);
     std::map<GroupId, GroupKnowledge> known;
     for (auto &[id, group] : groups_)

@@ -15,11 +15,14 @@ RunSnapshot Master::run_snapshot(Time now) const {
     }
     for (const auto &[id, peer] : peers_) {
         const auto group = groups_.find(peer.group);
-        const Stage stage = peer.member ? Stage::member : peer.ready ? Stage::ready : peer.fits ? Stage::fits : Stage::connects;
+        const Stage stage = peer.member               ? Stage::member
+                            : readiness_.is_ready(id) ? Stage::ready
+                            : readiness_.fits(id)     ? Stage::fits
+                                                      : Stage::connects;
         const bool lacks_island = !peer.member && peer.island != 0 && !islands_.is_whole(id);
         const bool lacks_state =
             group != groups_.end() && group->second.sync.history().synced && !group->second.sync.last_members().contains(id);
-        run.peers[id] = {id,    peer.group,    peer.island,  peer.address, peer.joined, peer.last_heard,
+        run.peers[id] = {id,    peer.group,    peer.island,  peer.address, peer.joined, silence_.last_heard(id),
                          stage, peer.catch_up, lacks_island, lacks_state};
         if (recovery_ && !recovery_->is_settled(id)) run.recovery->missing.push_back(id);
     }
