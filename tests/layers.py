@@ -40,7 +40,7 @@ WITH_PRIVATE_USES = ("_participant.py", "_private.py")
 LOOP_FILES, MOST_OF_LOOP, HAS_OWN_FIELDS = ("_loop_state.py", "_epoch_loop.py"), 20, re.compile(r"(^|\.)_?(loop|role)$")
 # The fields and methods of the ten largest classes. The numbers may only fall, and no other class may exceed the smallest sum.
 LARGEST_CLASSES = {
-    ("src/protocol/master.h", "Master"): (43, 151),
+    ("src/protocol/master.h", "Master"): (42, 146),
     ("src/protocol/peer.h", "Peer"): (70, 139),
     ("src/peer/link/link.h", "Link"): (65, 91),
     ("src/peer/link/lane.h", "Lane"): (66, 85),

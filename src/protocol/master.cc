@@ -304,7 +304,7 @@ void Master::remove_silent() {
                           pccl::to_string(now_ - silence_.last_heard(id)) + " (limit " + pccl::to_string(silence_.limit_of(id)) +
                           (peer.fixed.size != 0 ? wire::kSilenceAdvice : "") + ")";
         if (!outbox_.is_connected(peer.id)) why = to_string(id) + " was lost: its connection broke, and it did not come back";
-        if (const auto evidence = diagnosis_.evidence_on(now_, id); !evidence.empty()) why.append("; ").append(evidence);
+        if (const auto evidence = delays_.diagnosis().evidence_on(now_, id); !evidence.empty()) why.append("; ").append(evidence);
         if (peer.member && peer.fixed.size != 0 && outbox_.is_connected(peer.id)) last_rank_.silence = now_;
         remove(id, pcclMasterConnectionFailed, why, Loss::cut_off);
     }
@@ -343,7 +343,7 @@ Master::Peer Master::forget(PeerId id, pcclResult_t code, const std::string &why
     last_departure_ = now_;
     stop_forming(peer);
     note_departure(peer, code, loss);
-    diagnosis_.forget(id);
+    delays_.forget(id);
     reports_.forget(id);
     orders_.remove(id, why);
     news_.remove(id);

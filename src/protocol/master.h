@@ -23,7 +23,7 @@
 #include "base/ids.h"
 #include "base/time.h"
 #include "protocol/call_board.h"
-#include "protocol/diagnosis.h"
+#include "protocol/delay_watch.h"
 #include "protocol/election.h"
 #include "protocol/gossip_graph.h"
 #include "protocol/group_freeze.h"
@@ -106,11 +106,10 @@ private:
         std::optional<Departure::Reason> departure;  ///< if that is known before it goes
         std::uint64_t island = 0;                    ///< as in wire::Hello
         std::uint32_t island_peers = 0;
-        std::string cut;                     ///< as in wire::Hello, until its training ends
-        wire::FixedGroup fixed;              ///< as in wire::Hello
-        Time joined;                         ///< when it came, or came back to a restarted master
-        wire::OfferState offer;              ///< valid while its call is sync_shared_state
-        std::set<Awaited::Cause> explained;  ///< newcomers: it has had a Notice for these
+        std::string cut;         ///< as in wire::Hello, until its training ends
+        wire::FixedGroup fixed;  ///< as in wire::Hello
+        Time joined;             ///< when it came, or came back to a restarted master
+        wire::OfferState offer;  ///< valid while its call is sync_shared_state
     };
     struct Group {
         ViewNumber epoch;
@@ -253,15 +252,11 @@ private:
     void let_in(PeerId id, const std::string &author);
     bool refuse_if_kept_out(ConnId conn, const wire::Hello &hello);
 
-    // master_diagnosis.cc: the member that delays others
-    void on(Peer &peer, const wire::ProgressReport &report);
+    // master_status.cc: reports, and the members that delay others
+    RunSnapshot run_snapshot(Time now) const;
+    void on(Peer &peer, const wire::ProgressReport &report) { delays_.on_progress(now_, peer.id, report); }
     void on_report(const Peer &peer, const wire::PeerReport &report);
-    void add_call(Snapshot &snapshot, wire::Call call, const std::vector<PeerId> &members) const;
-    void add_operations(Snapshot &snapshot, const std::vector<PeerId> &members) const;
-    Snapshot snapshot() const;
     void diagnose();
-    void explain_to_newcomers(const RunSnapshot &run);
-    void announce(const std::vector<Finding> &findings);
 
     // master_refusal.cc: newcomers that are too slow
     bool may_refuse(const Peer &newcomer) const;
@@ -275,9 +270,6 @@ private:
     void next_probe_round();
     void on(Peer &peer, const wire::ProbeReport &report);
     void finish_probing();
-
-    // master_status.cc
-    RunSnapshot run_snapshot(Time now) const;
 
     // master_sync.cc: shared state
     bool try_sync(GroupId id, Group &group);
@@ -322,6 +314,7 @@ private:
     Lineages lineages_{options_, outbox_};
     Orders orders_{lineages_.heirs(), reports_, outbox_};
     NewsFeed news_{lineages_, outbox_};
+    DelayWatch delays_{options_, outbox_};
     std::map<PeerId, Peer> peers_;
     std::map<GroupId, std::set<PeerId>> forming_;  ///< the newcomers of fixed groups; no set is empty
     CallBoard calls_;                              ///< of all in peers_
@@ -339,8 +332,6 @@ private:
     std::uint64_t next_freeze_;         ///< larger than every GroupFreeze::id()
     std::uint64_t next_sync_;           ///< larger than every StateSync::id()
     std::uint64_t generation_ = 1;
-    Diagnosis diagnosis_;
-    Alarms alarms_;
     Time next_check_;  ///< of all invariants, in a large run
     Life life_ = Life::standing;
     RankLosses last_rank_;

@@ -1,14 +1,43 @@
-// The snapshot from which status/ makes the run as people see it.
+// Takes the peers' reports, and makes the snapshot of the run for its status (status/) and for the DelayWatch.
 #include "protocol/master.h"
 
+#include <algorithm>
+
+#include "protocol/status/blocked.h"
 #include "protocol/status/status.h"
 
 namespace pccl::protocol {
 
+void Master::on_report(const Peer &peer, const wire::PeerReport &report) {
+    if (!reports_.has(peer.id)) departures_.note_return(location_of(peer.id).machine(), report.name);
+    orders_.on_report(now_, peer.id, report);
+    // A peer that leaves writes its last checkpoint after the end of its loop.
+    if ((lineages_.is_heir(peer.id) || peer.departure) && report.training.checkpoint == TrainingReport::Checkpoint::saved)
+        lineages_.note_checkpoint(peer.group, report.training.checkpoint_step);
+    reports_.report(now_, peer.id, peer.group, report);
+    if (!peer.member || recovery_) return;
+    // The round trips of the report can join two sites.
+    const std::vector<std::uint32_t> &sites = groups_.at(peer.group).layout.places.sites;
+    if (!sites.empty() && sites.size() <= options_.links.mesh && std::ranges::max(sites) + 1 < sites.size())
+        changes_.note_rates(peer.group, now_ + options_.heartbeat_interval);
+}
+
+void Master::diagnose() {
+    const RunSnapshot run = run_snapshot(now_);
+    const std::vector<Finding> stragglers = delays_.inspect(run);
+    refuse_slow_receivers(run);
+    for (const Finding &finding : stragglers) {
+        remove(finding.who, pcclMasterConnectionFailed,
+               finding.what + " and was removed: this master is configured to do so after " +
+                   pccl::to_string(options_.remove_stragglers_after) + ": " + finding.evidence,
+               Loss::cut_off);
+    }
+}
+
 RunSnapshot Master::run_snapshot(Time now) const {
     using Stage = RunSnapshot::Stage;
-    RunSnapshot run{links_.book(), calls_, reports_, diagnosis_, now,
-                    snapshot(),    run_,   view_,    closed_,    options_.remove_stragglers_after};
+    RunSnapshot run{
+        links_.book(), calls_, reports_, delays_.diagnosis(), now, {}, run_, view_, closed_, options_.remove_stragglers_after};
     if (recovery_) {
         const Duration left = recovery_->started() ? recovery_->deadline() - now_ : options_.recovery_window;
         run.recovery = RunSnapshot::Restart{{}, options_.recovery_window - left, left};
@@ -37,6 +66,7 @@ RunSnapshot Master::run_snapshot(Time now) const {
         for (const auto &entry : group.sync.unplanned())
             seen.unplanned.push_back(entry.first);
     }
+    run.blocked = blocked_calls(run, now_);
     run.relays = relays_.addresses();
     if (probing_.outstanding()) {
         run.probes = RunSnapshot::Probes{{}, probing_.round()};
