@@ -1,7 +1,7 @@
 // The lineages of the groups' states: which members hold them, which lost members may return with one, and how each run has
 // ended. It keeps the RunMemory in step with the members. precedence.h has the rules that depend on it.
 //
-// Invariant: only members are heirs. A function that returns whether the journal is out of date says so. Pure. The master's
+// Invariant: only members are heirs. Pure. The master's
 // thread runs it.
 #pragma once
 

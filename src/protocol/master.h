@@ -5,18 +5,17 @@
 // order and every control connection keeps that order. The master never touches tensor data. It holds no socket, thread or clock:
 // a shell (or a simulator) gives it inputs with their time and carries out the effects.
 //
-// The master consists of components with interfaces of their own: LinkBook, Islands, Probing, CallBoard, Questions, Recovery,
-// TagRound, Diagnosis, Absentees and the functions elect() and end_calls(). This class owns the peers and the groups and applies
-// what the components decide. check_invariants() states what must hold after every step.
+// This class owns the list of peers, the groups and their views, and passes each input to the parts that it concerns. A part owns
+// its state, and does not know the master: it gets facts, and returns decisions or appends effects to the Outbox. Only this
+// class admits a peer, removes one, or ends a view. src/README.md lists the parts. check_invariants() states what must hold after
+// every step.
 #pragma once
 
 #include <functional>
 #include <map>
-#include <memory>
 #include <optional>
 #include <set>
 #include <string>
-#include <variant>
 #include <vector>
 
 #include "base/address.h"
@@ -301,6 +300,7 @@ private:
     Secret run_;
     Time now_;
 
+    // A part refers only to parts above it.
     Outbox outbox_;
     NewConnections new_connections_{outbox_};
     SilenceWatch silence_{options_};
@@ -315,6 +315,7 @@ private:
     Orders orders_{lineages_.heirs(), reports_, outbox_};
     NewsFeed news_{lineages_, outbox_};
     DelayWatch delays_{options_, outbox_};
+
     std::map<PeerId, Peer> peers_;
     std::map<GroupId, std::set<PeerId>> forming_;  ///< the newcomers of fixed groups; no set is empty
     CallBoard calls_;                              ///< of all in peers_

@@ -1,4 +1,5 @@
-// Links between peers (link_book.h), and which newcomers could be admitted with them.
+// Applies the changes of links (link_maker.h) to views and newcomers (readiness.h), and refuses newcomers that cannot be
+// admitted.
 #include "protocol/master.h"
 
 #include <algorithm>

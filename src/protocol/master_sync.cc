@@ -1,5 +1,5 @@
 // Shared state: once all members of a group have made an offer, elect the content; members that lack some of it pull; commit when
-// all have it.
+// all have it. state_sync.h plans the pulls.
 #include "protocol/master.h"
 
 #include <algorithm>
