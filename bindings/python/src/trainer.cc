@@ -99,6 +99,7 @@ template <class F> void Trainer::with_library(const char *function, Access acces
 
 /// Runs in a call of the trainer or on a thread of the trainer, without the GIL.
 pcclResult_t Trainer::agree_with_island(void *self, std::uint32_t question, std::uint64_t *value) {
+    const WithoutWaitHook without_hook;
     const nb::gil_scoped_acquire lock;
     const nb::error_scope aside;  // a signal handler may have raised an exception already
     try {
