@@ -37,7 +37,7 @@ OF_PEER = re.compile(r"(^|\.)_?(peer|participant|loop|checkpointer)$")
 # The second has the private names of Lightning's own loops.
 WITH_PRIVATE_USES = ("_participant.py", "_private.py")
 # Other modules use at most this many members of a Loop, and assign no field of it or of a Role.
-LOOP_FILES, MOST_OF_LOOP, HAS_OWN_FIELDS = ("_loop_state.py", "_epoch_loop.py"), 20, re.compile(r"(^|\.)_?(loop|role)$")
+LOOP_FILES, MOST_OF_LOOP, HAS_OWN_FIELDS = ("_loop_state.py", "_epoch_loop.py"), 21, re.compile(r"(^|\.)_?(loop|role)$")
 # The fields and methods of the ten largest classes. The numbers may only fall, and no other class may exceed the smallest sum.
 LARGEST_CLASSES = {
     ("src/protocol/master.h", "Master"): (42, 146),

@@ -86,6 +86,23 @@ PCCL_EXPORT pcclResult_t pcclTrainerTakeSamples(pcclTrainer_t *trainer, uint64_t
 PCCL_EXPORT pcclResult_t pcclTrainerPeekSamples(const pcclTrainer_t *trainer, uint64_t epoch, uint64_t *places, size_t most,
                                                 size_t *count_out);
 
+/** Gives the program the next shard of a stream, such as a file. The shard of its last call then counts as read.
+ *
+ * No two members get the same shard in one pass over the stream. The shards of a lost member are given out again, and checkpoints
+ * keep which ones are done. The run still counts its steps through pcclTrainerShareEpochs and pcclTrainerTakeSamples, whose
+ * places the program ignores. Ask for a shard before you take the samples of a step.
+ *
+ * The call blocks while other members read the last shards of the pass, and can change the parameters. All processes of an island
+ * make the same calls, and get the same shards. Fails as pcclTrainerStep does.
+ *
+ * @param[in]  shards     The number of shards. All members must pass the same number.
+ * @param[out] place_out  The program must read shard `*place_out % shards`, in pass `*place_out / shards`. UINT64_MAX: the run
+ * has ended, or this peer has left it.
+ * @param[out] status     NULL if not wanted.
+ * @retval pcclInvalidArgument  `shards` is 0 or above 2^40 - 1, or the run has another number. */
+PCCL_EXPORT pcclResult_t pcclTrainerTakeShard(pcclTrainer_t *trainer, uint64_t shards, uint64_t *place_out,
+                                              pcclTrainerStatus_t *status);
+
 #ifdef __cplusplus
 }
 #endif

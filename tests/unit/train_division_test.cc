@@ -84,9 +84,10 @@ TEST(DivisionRule, NoiseDoesNotChangeTheSteps) {
 TEST(DivisionRule, AnyWordsGiveAValidPlan) {
     std::mt19937_64 random(1);  // NOLINT(cert-msc32-c,cert-msc51-cpp): a test is repeatable
     for (int trial = 0; trial < 2000; ++trial) {
-        std::vector<std::uint64_t> words(sample_words::place_of(1 + random() % 5));
+        const std::size_t slots = 1 + random() % 5;
+        std::vector<std::uint64_t> words(sample_words::place_of(slots));
         std::ranges::generate(words, [&] { return random() >> random() % 64; });
-        std::vector<SampleReport> reports = sample_words::reports_in(words);
+        std::vector<SampleReport> reports = sample_words::reports_in(words, slots);
         divide_accumulation(reports, random() >> random() % 64, true);
         for (const SampleReport &one : reports)
             ASSERT_TRUE(one.accumulation.batches >= 1 && one.accumulation.batches <= one.accumulation.stated) << trial;

@@ -318,6 +318,25 @@ nb::tuple Trainer::take_samples(std::uint64_t epoch, std::uint64_t most, std::ui
     return nb::make_tuple(listed(taken), listed(upcoming), position, shuffle, accumulation, length);
 }
 
+nb::list Trainer::take_shards(std::uint64_t count, std::uint64_t key, std::uint64_t wanted) {
+    pccl::train::ShardLedger::Loans open;
+    with_library("pcclTrainerTakeShard", Access::trains, [&](pccl::train::Trainer &t) {
+        return t.sampling().take_shards({count, key}, wanted, open);
+    });
+    nb::list loans;
+    for (const pccl::train::ShardLoan &loan : open)
+        loans.append(nb::make_tuple(loan.place, loan.position));
+    return loans;
+}
+
+void Trainer::await_shards(std::uint64_t count, std::uint64_t key, std::uint64_t wanted, bool returns_samples,
+                           const nb::bytes &attachment) {
+    const std::string bytes(attachment.c_str(), attachment.size());
+    with_library("pcclTrainerTakeShard", Access::trains, [&](pccl::train::Trainer &t) {
+        return t.sampling().await_shards({count, key}, wanted, returns_samples, bytes);
+    });
+}
+
 void Trainer::synchronize(const nb::bytes &attachment, std::optional<double> timeout) {
     const std::string bytes(attachment.c_str(), attachment.size());
     with_library(
@@ -512,6 +531,9 @@ void bind_trainer(nb::module_ &module) {
         .def("synchronize", &Trainer::synchronize, nb::arg("attachment"), nb::arg("timeout").none())
         .def("take_samples", &Trainer::take_samples, nb::arg("epoch"), nb::arg("most"), nb::arg("ahead"),
              nb::arg("attachment") = nb::none())
+        .def("take_shards", &Trainer::take_shards, nb::arg("count"), nb::arg("key"), nb::arg("wanted"))
+        .def("await_shards", &Trainer::await_shards, nb::arg("count"), nb::arg("key"), nb::arg("wanted"),
+             nb::arg("returns_samples"), nb::arg("attachment"))
         .def("take_attachment", &Trainer::take_attachment)
         .def("queue_on", &Trainer::queue_on, nb::arg("stream"), nb::arg("buffer").none())
         .def("take_final_model", &Trainer::take_final_model)

@@ -140,6 +140,12 @@ struct StepReport {
     std::optional<bool> has_rising_loss = {};
     /// The program knows that its learning rate has not jumped at the beginning of this shared epoch.
     std::optional<bool> has_steady_rate = {};
+    /// The program has got `shard_position` samples of the shard at this place. With `has_read_shard`, those are all.
+    std::optional<std::uint64_t> shard = {};
+    std::optional<std::uint64_t> shard_position = {};
+    std::optional<bool> has_read_shard = {};
+    /// A hash of the first batches of a program that draws its own, below 2^62. A peer with the hash of an earlier member fails.
+    std::optional<std::uint64_t> first_batches = {};
     /// The program is about to end its loop early, with finish(true).
     std::optional<StopCause> stop_cause = {};
     /// A save of this inner step has ended. It has succeeded unless the same report has a `save_failure`.
@@ -147,12 +153,14 @@ struct StepReport {
     std::optional<std::string> save_failure = {};
 
     static constexpr auto fields() {
-        return std::tuple(Field{"weight", &StepReport::weight}, Field{"weight_unit", &StepReport::weight_unit},
-                          Field{"cost_s", &StepReport::cost_s}, Field{"update_s", &StepReport::update_s},
-                          Field{"inner_memory", &StepReport::inner_memory},
-                          Field{"has_rising_loss", &StepReport::has_rising_loss},
-                          Field{"has_steady_rate", &StepReport::has_steady_rate}, Field{"stop_cause", &StepReport::stop_cause},
-                          Field{"saved_step", &StepReport::saved_step}, Field{"save_failure", &StepReport::save_failure});
+        return std::tuple(
+            Field{"weight", &StepReport::weight}, Field{"weight_unit", &StepReport::weight_unit},
+            Field{"cost_s", &StepReport::cost_s}, Field{"update_s", &StepReport::update_s},
+            Field{"inner_memory", &StepReport::inner_memory}, Field{"has_rising_loss", &StepReport::has_rising_loss},
+            Field{"has_steady_rate", &StepReport::has_steady_rate}, Field{"shard", &StepReport::shard},
+            Field{"shard_position", &StepReport::shard_position}, Field{"has_read_shard", &StepReport::has_read_shard},
+            Field{"first_batches", &StepReport::first_batches}, Field{"stop_cause", &StepReport::stop_cause},
+            Field{"saved_step", &StepReport::saved_step}, Field{"save_failure", &StepReport::save_failure});
     }
 };
 

@@ -24,6 +24,7 @@ void EpochShare::add_slots(std::size_t newcomers, std::optional<std::size_t> own
     if (own) {
         slot_ = account_.slots() + *own;
         queue_ = {};
+        shards_.follow({});
         passed_ = account_.begin();
         fleet_used_ = account_.end();
         least_position_ = 0;
@@ -79,6 +80,7 @@ double EpochShare::end_divided_step(double step_s) {
 
 /// The size of a step changes only if two in a row agree, because the last of an epoch can be short.
 std::uint64_t EpochShare::step(std::uint64_t number) {
+    shards_.end_step(number);
     const std::uint64_t samples = std::exchange(since_step_, 0);
     if (samples == 0) return 0;
     const std::uint64_t last = std::exchange(last_step_samples_, samples);
@@ -91,11 +93,29 @@ std::uint64_t EpochShare::step(std::uint64_t number) {
 
 /// The last batches of an epoch can be too few for a step. As on one machine, the program drops them or keeps their gradients.
 void EpochShare::wait(std::uint64_t last_step) {
+    if (shards_.need() != ShardReport::Need::none) return;
     queue_.used = queue_.taken;
     if (last_step_samples_ == 0 && !accumulation_)
         step_samples_ = std::max(step_samples_, 2 * since_step_);  // its first step needs more
     if (others_work() || end_of(last_step) == queue_.taken || queue_.taken < queue_.kept) return;
     queue_.steps.emplace_back(last_step, queue_.taken);
+}
+
+ShardLedger::Loans EpochShare::open_shards(const ShardList &list, std::uint64_t wanted) {
+    return shards_.open(list, slot_ ? account_.shards().loans(*slot_) : ShardLedger::Loans{}, wanted);
+}
+
+void EpochShare::note_shard(std::uint64_t place, std::uint64_t position, bool is_read, std::uint64_t last_step) {
+    shards_.note(place, position, is_read, since_step_ == 0 ? std::optional(last_step) : std::nullopt);
+}
+
+void EpochShare::begin_shard_wait(bool returns_samples) {
+    if (returns_samples && since_step_ != 0) {
+        queue_.taken = queue_.used;
+        since_step_ = 0;
+        shards_.end_step(queue_.steps.empty() ? 0 : queue_.steps.back().first);
+    }
+    shards_.set_need(queue_.taken > queue_.used ? ShardReport::Need::waits_in_step : ShardReport::Need::waits);
 }
 
 std::uint64_t EpochShare::end_of(std::uint64_t step) const {
@@ -129,6 +149,9 @@ SampleReport EpochShare::report(std::uint64_t whole_step, std::uint64_t step_us,
     SampleReport own{step_samples_, step_us, queue_.lost, end_of(whole_step), queue_.used, queue_.kept};
     if (accumulation_) accumulation_->add_to(own, update_us, traits);
     if (!has_begun_epoch_) own.step_us >>= idle_epochs_;
+    if (shards_.is_starved()) own.step_us = SampleReport::kNeverUs;
+    if (slot_) own.shards = shards_.report(account_.shards().loans(*slot_), whole_step, account_.shards().is_scarce());
+    own.first_batches = first_batches;
     return own;
 }
 
@@ -144,7 +167,10 @@ SampleAccount::Deal EpochShare::follow(Round round) {
     const SampleReport own = round.reports[*slot_];
     const auto slot =
         static_cast<std::size_t>(std::ranges::count_if(std::span(round.reports).first(*slot_), &SampleReport::is_present));
+    repeats_batches_ = own.first_batches != 0 && std::ranges::count(std::span(round.reports).first(*slot_), own.first_batches,
+                                                                    &SampleReport::first_batches) != 0;
     slot_ = slot;
+    shards_.follow(account_.shards().loans(slot));
     if (accumulation_) accumulation_->follow(own.accumulation.batches);
     const std::uint64_t settled = std::max(own.lost, own.whole);
     std::erase_if(queue_.steps, [&](const auto &step) { return step.second <= settled; });

@@ -8,6 +8,7 @@
 #include "train/epochs/own_accumulation.h"
 #include "train/epochs/rate_scale.h"
 #include "train/epochs/sample_account.h"
+#include "train/epochs/shard_share.h"
 
 namespace pccl::train {
 
@@ -61,6 +62,16 @@ public:
     std::uint64_t pass(std::uint64_t end);
     bool has_passed() const { return passed_ == account_.begin(); }
     bool has_begun_epoch() const { return has_begun_epoch_; }
+    /// Returns the unread shards that the program has open, after it has opened up to `wanted` of the peer's loans.
+    ShardLedger::Loans open_shards(const ShardList &list, std::uint64_t wanted);
+    /// See ShardShare::note(). `last_step` is the number of the program's last step.
+    void note_shard(std::uint64_t place, std::uint64_t position, bool is_read, std::uint64_t last_step);
+    /// Records that the program waits for a shard. With `returns_samples`, it has not used those that it took since its last
+    /// step.
+    void begin_shard_wait(bool returns_samples);
+    void end_shard_wait() { shards_.set_need(ShardReport::Need::none); }
+    /// See SampleReport.
+    std::uint64_t first_batches = 0;
 
     // The following members serve the averages.
 
@@ -92,6 +103,8 @@ public:
     /// Returns whether the end of the epoch waits for this peer: the other members have samples for at most one step each, in
     /// which they can hang too.
     bool is_awaited() const { return others_unused_ <= others_step_samples_; }
+    /// Returns whether an earlier member has reported the same first batches as this one, at the last average.
+    bool repeats_batches() const { return repeats_batches_; }
     /// Returns the largest SampleRange::strikes (failed attempts to train on a range) in this peer's queue.
     std::uint64_t strikes() const;
     /// Returns the number of steps that forfeit() would lose.
@@ -117,6 +130,8 @@ private:
     SampleAccount account_;
     std::optional<std::size_t> slot_;
     Queue queue_;
+    ShardShare shards_;
+    bool repeats_batches_ = false;
     std::uint64_t longest_length_ = 0;
     RateScale rate_scale_;
     Division division_;

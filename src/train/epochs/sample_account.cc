@@ -3,6 +3,7 @@
 // The packed words are: samples, length, seed, begin, end, clock, slots, ranges. Each range follows as two words: its first
 // place, and its count in 40 bits below its strikes in 4 bits and its slot, counted from 1. A free range has slot 0.
 // From 2.5.0 on, the highest byte of the word `slots` has Data::shuffle, and the four bytes below it have `rate_gain`.
+// The words of the ShardLedger follow.
 #include "train/epochs/sample_account.h"
 
 #include <algorithm>
@@ -92,6 +93,7 @@ std::uint64_t SampleAccount::done() const {
 /// Newcomers do not receive the failures.
 void SampleAccount::add_slots(std::size_t count) {
     slots_.resize(slots_.size() + count);
+    shards_.set_slots(slots_.size());
     for (Slot &slot : slots_)
         slot.failures = 0;
 }
@@ -115,6 +117,7 @@ SampleAccount::Deal SampleAccount::follow(std::span<const SampleReport> reports,
     }
     slots_ = std::move(staying);
     tidy_free();
+    lend_shards(reports, present);
     if (done() == end_) {
         deal.ends_epoch = begin_ != end_;
         begin_ = end_;
@@ -127,6 +130,17 @@ SampleAccount::Deal SampleAccount::follow(std::span<const SampleReport> reports,
     }
     deal_out(present, steps, deal);
     return deal;
+}
+
+/// `present` has the settled reports of the members that stay.
+void SampleAccount::lend_shards(std::span<const SampleReport> reports, std::span<const SampleReport> present) {
+    std::vector<const ShardReport *> of_slots;
+    for (const SampleReport &one : reports)
+        of_slots.push_back(one.is_present() ? &one.shards : nullptr);
+    const auto cannot_step = [](const SampleReport &one) {
+        return one.kept == one.used || one.shards.need == ShardReport::Need::waits_in_step;
+    };
+    shards_.follow(of_slots, free_.empty() && std::ranges::all_of(present, cannot_step));
 }
 
 /// Afterwards `used` and `kept` count from the new head. Only a member that is as sound as any other blames the samples.
@@ -215,10 +229,17 @@ std::vector<std::uint64_t> SampleAccount::pack() const {
             first_open = std::min(first_open, range.first);
         }
     }
-    if (words.size() > kMostWords)
+    std::vector<std::uint64_t> of_shards;
+    shards_.pack(of_shards, true);
+    if (words.size() + of_shards.size() > kMostWords) {
         words = {data_.samples, data_.length, data_.seed, begin_, end_, clock, 0, 0, first_open, end_ - first_open};
+        if (first_open == end_) words.resize(kAccountHead);
+        of_shards.clear();
+        shards_.pack(of_shards, false);
+    }
     words[6] |= data_.shuffle << kShuffleShift | rate_gain << kGainShift;
     words[kAccountHead - 1] = (words.size() - kAccountHead) / 2;
+    words.insert(words.end(), of_shards.begin(), of_shards.end());
     return words;
 }
 
@@ -237,7 +258,9 @@ std::optional<SampleAccount> SampleAccount::unpack(std::span<const std::uint64_t
         Ranges &to = slot == 0 ? account.free_ : account.slots_[slot - 1].queue;
         to.push_back({words[at], word & kMostSamples, word >> kStrikesShift & 15U});
     }
-    if (!account.flaw().empty()) return std::nullopt;
+    auto shards = ShardLedger::unpack(words.subspan(kAccountHead + 2 * words[7]), slots);
+    if (!shards || !account.flaw().empty()) return std::nullopt;
+    account.shards_ = std::move(*shards);
     return account;
 }
 

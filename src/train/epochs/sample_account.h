@@ -15,6 +15,8 @@
 #include <string>
 #include <vector>
 
+#include "train/epochs/shard_ledger.h"
+
 namespace pccl::train {
 
 /// A range of consecutive sample indices.
@@ -48,6 +50,9 @@ struct Accumulation {
 /// One member's progress through its queue of samples, which it sends with each average. The fields from `lost` to `kept` count
 /// samples from the head of that queue. The report of a lost member has only zeros.
 struct SampleReport {
+    /// A member with this `step_us` gets no samples while others can train.
+    static constexpr std::uint64_t kNeverUs = std::uint64_t{1} << 36U;
+
     std::uint64_t step_samples = 0;
     /// The time of one of the member's steps, or 0 if it is not known.
     std::uint64_t step_us = 0;
@@ -60,6 +65,9 @@ struct SampleReport {
     /// The member keeps this many samples, and gives the rest of its queue back to the run.
     std::uint64_t kept = 0;
     Accumulation accumulation{};
+    ShardReport shards{};
+    /// A hash of the first batches of a program that draws its own, or 0.
+    std::uint64_t first_batches = 0;
 
     bool is_present() const { return step_samples != 0; }
 };
@@ -117,6 +125,7 @@ public:
     std::uint64_t done() const;
     std::size_t slots() const { return slots_.size(); }
     const Ranges &queue(std::size_t slot) const { return slots_.at(slot).queue; }
+    const ShardLedger &shards() const { return shards_; }
 
     /// Appends `count` empty slots for newcomers. Members and newcomers call this after each synchronization.
     void add_slots(std::size_t count);
@@ -127,7 +136,7 @@ public:
     /// Returns a description of the first invariant that does not hold, or "" if all hold.
     std::string flaw() const;
     std::vector<std::uint64_t> pack() const;
-    /// Decodes the result of pack(), and ignores further words after it. Accepts any input, and returns nullopt if it is invalid.
+    /// Decodes the result of pack(), and ignores zeros after it. Accepts any input, and returns nullopt if it is invalid.
     static std::optional<SampleAccount> unpack(std::span<const std::uint64_t> words);
 
     /// The step of the fastest member at the last average. The plan and the outer optimizer count time in such steps.
@@ -145,6 +154,7 @@ private:
     std::uint64_t fewest_failures() const;
     void settle(Slot &slot, SampleReport &report, bool is_sound, Deal &deal);
     void tidy_free();
+    void lend_shards(std::span<const SampleReport> reports, std::span<const SampleReport> present);
     void deal_out(std::span<const SampleReport> reports, std::uint64_t steps, Deal &deal);
 
     Data data_;
@@ -153,6 +163,7 @@ private:
     /// The ranges that are assigned to no member, sorted by sample index.
     Ranges free_;
     std::vector<Slot> slots_;
+    ShardLedger shards_;
 };
 
 /// Returns the total number of samples in the ranges.

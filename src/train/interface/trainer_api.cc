@@ -207,6 +207,12 @@ pcclResult_t pcclTrainerPeekSamples(const pcclTrainer_t *trainer, uint64_t epoch
     });
 }
 
+pcclResult_t pcclTrainerTakeShard(pcclTrainer_t *trainer, uint64_t shards, uint64_t *place_out, pcclTrainerStatus_t *status) {
+    return reporting(trainer, status, [&](Trainer &t) {
+        return place_out ? t.sampling().next_shard(shards, *place_out) : invalid("place_out is NULL");
+    });
+}
+
 pcclResult_t pcclTrainerShare(pcclTrainer_t *trainer, const pcclTensorInfo_t *tensors, size_t count) {
     return with(trainer, [&](Trainer &t) { return t.share(tensors, count); });
 }

@@ -1,4 +1,4 @@
-// The calls with which a program takes its samples of shared epochs, as in pccl/epochs.h.
+// The calls with which a program takes its samples of shared epochs and its shards of a stream, as in pccl/epochs.h.
 #pragma once
 
 #include <cstdint>
@@ -41,7 +41,17 @@ public:
     /// Calls await_samples(), and leaves only the events of this call in the status.
     Status next_samples(std::uint64_t epoch, std::uint64_t most, Places &out);
 
+    /// Returns the unread shards that the program has open, after it has opened up to `wanted` of the peer's loans.
+    Status take_shards(const ShardList &list, std::uint64_t wanted, ShardLedger::Loans &out);
+    /// Makes syncs until take_shards() has a further shard, the epoch has ended, or this peer must end. It also returns if the
+    /// program has an open shard, and the pass has no free one. See EpochShare::begin_shard_wait() for `returns_samples`.
+    Status await_shards(const ShardList &list, std::uint64_t wanted, bool returns_samples, const std::string &attachment);
+    /// As pcclTrainerTakeShard.
+    Status next_shard(std::uint64_t shards, std::uint64_t &place);
+
 private:
+    Status sync_for_shards(const ShardList &list, std::uint64_t wanted, const std::string &attachment);
+    bool trains_on() const;
     Status check_shares_epochs() const;
     bool has_ended(std::uint64_t epoch) const;
 

@@ -105,6 +105,11 @@ Status Trainer::report(const StepReport &report) {
         program_.weight_given = true;
         program_.weight_unit = report.weight_unit.value_or(WeightUnit::of_program);
     }
+    if (report.shard && epochs_) {
+        epochs_->note_shard(*report.shard, report.shard_position.value_or(0), report.has_read_shard.value_or(false),
+                            program_.steps_made);
+    }
+    if (report.first_batches && epochs_) epochs_->first_batches = *report.first_batches;
     if (report.cost_s) method_->add_cost(*report.cost_s);
     if (report.stop_cause) ending_.stop_for(*report.stop_cause);
     if (report.saved_step) reporter_.note_saved(*report.saved_step, report.save_failure.value_or(""));

@@ -45,6 +45,10 @@ struct Script {
     std::function<float(std::size_t element, float value)> move{};
     std::vector<std::size_t> tensors{};
 
+    /// With shards, the samples are those of a stream, and each batch has one. `steps` can end the run before the stream's end.
+    std::uint64_t shards = 0;
+    std::uint64_t steps = 0;
+
     std::uint64_t total() const { return samples * epochs; }
 };
 
@@ -62,7 +66,10 @@ struct Program {
             tensors.push_back({"w" + std::string(tensors.size(), '\''), &w[at], count, pcclFloat});
         }
         ASSERT_TRUE(train::Trainer::make(config, process->collectives(), tensors, trainer));
-        call([&] { return trainer->set_up({.epochs = train::Epochs{script.samples, script.total(), machine.batch, own_seed}}); });
+        call([&] {
+            return trainer->set_up({.epochs = train::Epochs{script.samples, script.steps != 0 ? script.steps : script.total(),
+                                                            machine.batch, own_seed}});
+        });
         if (script.scales_rate) call([&] { return trainer->set_up({.scales_rate = true}); });
         if (machine.division != Machine::Division::none) {
             const train::StepTraits traits{machine.fewest_batches, machine.is_adaptive};
@@ -86,11 +93,13 @@ struct Program {
     }
     bool train_batch(std::uint64_t epoch) {
         train::Places places;
+        if (script.shards != 0 && !open_shard()) return false;
         // The Python package first asks without a wait.
         if (machine.gap != Duration{} && trains())
             call([&] { return trainer->sampling().take_samples(epoch, machine.batch, places); });
         if (places.empty()) call([&] { return trainer->sampling().next_samples(epoch, machine.batch, places); });
         if (!trains() || places.empty()) return false;
+        if (script.shards != 0) places = {{read_from_shard(), 1}};
         if (open_batches++ == 0) planned = status.accumulation;
         EXPECT_EQ(status.accumulation, planned) << "the accumulation has changed within a step";
         work(machine.step + (++batches == machine.pauses_at && part == 0 ? machine.pause : Duration{}));
@@ -117,6 +126,27 @@ struct Program {
         }
         if (trains() && every != 0 && status.inner_steps / every > before / every) call([&] { return trainer->synchronize(""); });
         return true;
+    }
+    /// Returns false if the training has ended.
+    bool open_shard() {
+        const train::ShardList list{script.shards};
+        while (trains() && status.inner_steps < (script.steps != 0 ? script.steps : script.total())) {
+            train::ShardLedger::Loans open;
+            call([&] { return trainer->sampling().take_shards(list, 1, open); });
+            if (!open.empty() && (!shard || shard->place != open.front().place)) shard = open.front();
+            if (!open.empty()) return true;
+            call([&] { return trainer->sampling().await_shards(list, 1, false, ""); });
+        }
+        return false;
+    }
+    std::uint64_t read_from_shard() {
+        const std::uint64_t size = script.samples / script.shards;
+        const std::uint64_t sample = shard->place % script.shards * size + shard->position++;
+        call([&] {
+            return trainer->report(
+                {.shard = shard->place, .shard_position = shard->position, .has_read_shard = shard->position == size});
+        });
+        return sample;
     }
     bool ends_step(std::uint64_t epoch) {
         if (machine.division != Machine::Division::followed) return batches % machine.accumulates == 0;
@@ -150,6 +180,7 @@ struct Program {
     std::vector<float> w = std::vector<float>(4 * script.total());
     std::map<std::uint64_t, std::vector<float>> models{};  ///< at the end of each epoch
     std::vector<std::uint64_t> read{};
+    std::optional<train::ShardLoan> shard{};
     std::vector<double> factors{};       ///< of each batch
     std::vector<std::uint64_t> steps{};  ///< the batches of each
     std::uint64_t open_batches = 0, planned = 0;

@@ -85,9 +85,9 @@ def test_unchanged_trainer_survives_and_exports_one_model(kind, is_timed, launch
 
 
 @pytest.mark.parametrize("kind", ["lightning", pytest.param("transformers", marks=pytest.mark.slow)])
-def test_stream_is_refused_once(kind, launch, host):
-    text = launch("--share", host, sys.executable, TRAINER, kind, "out", STREAM="1").ends(1)
-    assert "--set share_epochs=false" in text and "starts again" not in text and "batch\n" not in text
+def test_stream_is_shared(kind, launch, host):
+    text = launch("--share", host, sys.executable, TRAINER, kind, "out", STREAM="1").ends()
+    assert "% of the run's samples" in text and "starts again" not in text and "batch\n" in text
 
 
 def test_other_program_keeps_its_sitecustomize_and_fails(launch, tmp_path):

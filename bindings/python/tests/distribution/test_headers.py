@@ -30,6 +30,7 @@ FUNCTIONS_LEFT_OUT = {
     "pcclStartRelay": "the package has pccl-relay", "pcclDestroyRelay": "the package has pccl-relay",
     "pcclTrainerSetUpdateTime": "a field of StepReport",
     "pcclTrainerPeekSamples": "Participant prefetches by itself",
+    "pcclTrainerTakeShard": "Participant.shards can hold several shards",
     "pcclSend": "send() waits for send_async()", "pcclGetParts": "counts by peer",
     "pcclGetEqualShard": BACKEND, "pcclJoinProcessGroup": BACKEND, "pcclServeProcessGroups": BACKEND, "pcclHasLostRank": BACKEND,
     "pcclExplainFailure": BACKEND, "pcclRecvAsync": BACKEND, "pcclAwaitRecv": BACKEND,

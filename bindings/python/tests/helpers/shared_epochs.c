@@ -43,6 +43,13 @@ int main(int argc, char **argv) {
     check(pcclTrainerJoin(trainer), pcclSuccess);
     check(pcclTrainerPeekSamples(trainer, 0, places, 16, &count), pcclSuccess);
     if (count != 16) return 1;
+    uint64_t shard = 0;
+    check(pcclTrainerTakeShard(trainer, 0, &shard, NULL), pcclInvalidArgument);
+    for (int i = 0; i < 2; ++i) {
+        const uint64_t before = shard;
+        check(pcclTrainerTakeShard(trainer, 100, &shard, NULL), pcclSuccess);
+        if (shard >= 100 || (i == 1 && shard == before)) return 1;
+    }
     for (uint64_t epoch = 0; epoch < 2; epoch += count == 0) {
         check(pcclTrainerTakeSamples(trainer, epoch, places, batch, &count, &status), pcclSuccess);
         if (status.lr_factor < 1 || status.lr_factor > 2) return 1;

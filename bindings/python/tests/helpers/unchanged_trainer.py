@@ -44,6 +44,11 @@ else:
             return torch.optim.AdamW(self.parameters())
 
     (module := Module()).net = net
-    trainer = lightning.Trainer(max_epochs=2, default_root_dir=directory, accelerator="cpu", enable_progress_bar=False)
+    trainer = lightning.Trainer(
+        **{"max_steps": 50} if "STREAM" in os.environ else {"max_epochs": 2},
+        default_root_dir=directory,
+        accelerator="cpu",
+        enable_progress_bar=False,
+    )
     trainer.fit(module, torch.utils.data.DataLoader(data, 8))
 print("export", net.weight.tolist())

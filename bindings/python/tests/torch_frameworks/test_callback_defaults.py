@@ -25,14 +25,10 @@ def test_epochs_are_shared_and_saved(kind, make, tmp_path):
 
 
 @both
-def test_max_steps_needs_a_choice(make):
-    with pytest.raises(ValueError, match="max_steps can count.*share_epochs=True.*share_epochs=False"):
-        make().train()
-
-
-@both
-def test_stream_is_not_shared(make):
-    assert (program := make(iterable=True)).train() == program.steps and program.participant.status.epoch == 0
+@pytest.mark.parametrize("iterable", [False, True])
+def test_max_steps_are_shared(make, iterable):
+    assert (program := make(iterable=iterable)).train() == program.steps == len(program.net.seen)
+    assert "pccl/lr_factor" in program.participant.metrics()
 
 
 @pytest.mark.parametrize("name", ["TransformersCallback", "LightningCallback"])

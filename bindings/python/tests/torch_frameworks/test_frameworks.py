@@ -45,12 +45,12 @@ def train(number, kind, folder, settings, options, resume=None):
 
 
 @every_framework
-@pytest.mark.parametrize(("method", "iterable"), [("DiLoCo", False), ("EagerDiLoCo", True)])
-def test_peers_have_own_batches_and_one_final_model(run, tmp_path, kind, method, iterable):
-    a, b = in_processes(2, train, kind, tmp_path, {**run.at, "min_peers": 2}, {"method": method, "iterable": iterable})
+@pytest.mark.parametrize("method", ["DiLoCo", "EagerDiLoCo"])
+def test_peers_have_own_batches_and_one_final_model(run, tmp_path, kind, method):
+    a, b = in_processes(2, train, kind, tmp_path, {**run.at, "min_peers": 2}, {"method": method})
     assert a["steps"] == b["steps"] == 11 and a["weights"] == b["weights"]
     assert all(one != other for one, other in zip(a["seen"], b["seen"], strict=True))
-    if iterable or kind is WithTransformers:  # the others shuffle with random numbers of the peer's own
+    if kind is WithTransformers:  # the others shuffle with random numbers of the peer's own
         assert not set(sum(a["seen"][:3], [])) & set(sum(b["seen"][:3], []))
     assert sorted(sum(a["seen"][:10], [])) == sorted(sum(b["seen"][:10], [])) == list(range(ROWS))
     last = a["logs"][-1]

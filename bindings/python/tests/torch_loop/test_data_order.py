@@ -76,13 +76,13 @@ def test_peers_have_the_same_batches_from_other_places(kind, rows, size, drop_la
     for stream in range(3):
         loader = make_loader(kind, rows, size, drop_last, workers)
         sources = loader.dataset, loader.batch_sampler
-        order = DataOrder(loader, stream, batches=100)
+        order = DataOrder(loader, stream)
         seen = epochs_of(loader, epochs)
         order.close()
         assert seen == expected if stream == 0 else list(map(sorted, seen)) == list(map(sorted, expected))
         assert loader.dataset is sources[0] and loader.batch_sampler is sources[1] and loader.generator is None
         firsts.add(tuple(seen[0][0]))
-    assert len(firsts) == 3
+    assert len(firsts) == (1 if kind == "stream" else 3)
 
 
 @pytest.mark.parametrize(("stream", "most"), [(0, 8), (1, 1_000_100)])
@@ -147,7 +147,7 @@ def test_batches_have_the_epochs_and_the_place_of_the_run(kind, varies, step):
 def test_data_set_keeps_its_attributes_and_can_go_to_a_worker():
     numbers = Numbers(8)
     loader = data.DataLoader(numbers, 2)
-    DataOrder(loader, 1, batches=4)
+    DataOrder(loader, 1)
     loader.dataset.start = 2
     assert numbers.start == loader.dataset.start == 2 and isinstance(loader.dataset, Numbers)
     assert not hasattr(loader.dataset, "__len__") and list(pickle.loads(pickle.dumps(loader.dataset))) == list(loader.dataset)
@@ -203,19 +203,10 @@ class Shards(data.IterableDataset):
 def test_workers_skip_the_batches_of_one_epoch(lengths: tuple[int, ...], persistent: bool, stream: int) -> None:
     workers = {"num_workers": len(lengths), "persistent_workers": persistent, "multiprocessing_context": "fork"}
     loader = data.DataLoader(Shards(*lengths), 2, **workers)
-    order = DataOrder(loader, stream, batches=10)
+    order = DataOrder(loader, stream)
     [whole] = epochs_of(loader, 1)
     order.move_to(0, 7)
     assert epochs_of(loader, 3) == [whole[7:], whole, whole]
     order.move_to(3, 7)
     order.close()
     assert len(list(loader)) == len(whole)
-
-
-def test_workers_keep_a_restored_place_for_one_epoch() -> None:
-    loader = data.DataLoader(Shards(20), 2, num_workers=1, multiprocessing_context="fork")
-    loader.load_state_dict = loader.dataset.load_state_dict = lambda _: None
-    plain, order = epochs_of(loader, 1), DataOrder(loader, 1, batches=10)
-    varied = epochs_of(loader, 1)
-    order.load_state_dict({})
-    assert plain != varied and epochs_of(loader, 2) == plain + varied

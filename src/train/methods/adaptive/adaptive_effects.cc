@@ -167,7 +167,7 @@ Status AdaptiveMethod::carry_out(const adaptive::Apply &, Answer &answer) {
         }
     }
     if (last_.applied) last_.applied = overlapped.status;  // not earlier, because the counters must follow an outer step
-    for (std::size_t slot = 0; overflows && sample_words::place_of(slot) < last_.verdict.samples.size(); ++slot)
+    for (std::size_t slot = 0; overflows && !last_.verdict.samples.empty() && slot < epochs_->account().slots(); ++slot)
         last_.verdict.samples[sample_words::place_of(slot, sample_words::kWhole)] = 0;
     // The samples of a clipped contribution are done, because another attempt would have the same size.
     const bool is_spoiled = rounds_.health().was_outlier() && (!epochs_ || average.outliers.own_scale == 0.0F);

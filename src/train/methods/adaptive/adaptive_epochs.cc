@@ -21,7 +21,7 @@ constexpr auto kSampleTopic = IslandConsensus::Topic::samples;
 constexpr std::size_t kDoors = 64;  // newcomers that one reduction can name
 /// By strikes: the end of an epoch waits this long for a program, besides the time of its steps. A sample can be slow itself.
 constexpr std::array<double, SampleAccount::kMostStrikes> kForfeitS{10.0, 60.0, 360.0};
-constexpr std::uint64_t kNeverUs = 1ULL << 36U, kMostKeptBytes = 1ULL << 33U;
+constexpr std::uint64_t kMostKeptBytes = 1ULL << 33U;
 constexpr double kLeastRestS = 0.02;
 constexpr std::chrono::milliseconds kRestLook{2};
 
@@ -110,14 +110,17 @@ Status AdaptiveMethod::report_samples(std::optional<std::uint64_t> whole_step, s
     }
     const FloatMode mode;
     SampleReport own = epochs_->report(whole_step.value_or(0), step_us, update_us, traits);
-    if (!epoch_models_.empty()) own.step_us = kNeverUs;
+    if (!epoch_models_.empty()) own.step_us = SampleReport::kNeverUs;
     if (!whole_step) own.lost = own.whole = 0;
-    words.assign(sample_words::place_of(epochs_->account().slots()), 0);
+    // The stages of a pipeline have different inputs, and words that differ within an island are slow to agree on.
+    if (!consensus_.is_single_process()) own.first_batches = 0;
+    const SampleAccount &account = epochs_->account();
+    words.assign(sample_words::marks_of(account, account.slots()), 0);
     words[sample_words::kLength] = program_.run_steps;
     words[sample_words::kKeepsRate] = program_.scales_rate() ? 0 : 1;
     words[sample_words::kLossRises] =
         program_.reported.has_rising_loss.value_or(false) && whole_step && !participation_.is_absent() ? 1 : 0;
-    if (const auto slot = epochs_->slot()) sample_words::put(words, *slot, own);
+    if (const auto slot = epochs_->slot()) sample_words::put(words, account, *slot, own);
     return {};
 }
 
@@ -127,6 +130,7 @@ Status AdaptiveMethod::add_samples(const adaptive::Launch &launch, SyncReport &r
     if (launch.request_step != adaptive::kAnyStep) samples.words[sample_words::kPosition] = state_.counters.inner_steps;
     if (!attachments_.waiting.empty() && epochs_->has_begun_epoch()) samples.words[sample_words::kAttacher] = collectives_.self();
     samples.slot = epochs_->slot().value_or(0);
+    samples.slots = epochs_->account().slots();
     samples.open = epochs_->account().end() - epochs_->account().done();
     samples.attachment = attachments_.waiting;
     return {};
@@ -140,15 +144,17 @@ Status AdaptiveMethod::follow_samples(const SyncVerdict &own, adaptive::VerdictA
     // Each group has its own plan and evidence. The latter nearly always differs, so it must not make all words be compared.
     words.push_back(2 * own.plan.most_steps_ahead());
     std::uint64_t rate_change = std::exchange(words[kLossRises], 0) != 0 ? RateScale::kHalving : own.rate_change;
-    PCCL_TRY(agree_in_island(consensus_, words, [](std::size_t i) { return i >= kHead && (i - kHead) % kPerSlot == kLost; }));
+    const std::size_t marks = place_of(epochs_->account().slots());
+    const auto is_lost = [marks](std::size_t i) { return i >= kHead && i < marks && (i - kHead) % kPerSlot == kLost; };
+    PCCL_TRY(agree_in_island(consensus_, words, is_lost));
     const bool scales_rate = words[kKeepsRate] == 0;
     if (scales_rate)
         PCCL_TRY(consensus_.smallest(kSampleTopic, rate_change));
     else
         rate_change = RateScale::kNoEvidence;
     const FloatMode mode;
-    const SampleAccount::Deal deal = epochs_->follow(
-        {reports_in(words), words[kLength], words[kPosition], verdict.run_step, words.back(), scales_rate, rate_change});
+    const SampleAccount::Deal deal = epochs_->follow({reports_in(words, epochs_->account()), words[kLength], words[kPosition],
+                                                      verdict.run_step, words.back(), scales_rate, rate_change});
     if (!epochs_->slot()) return Error{pcclMasterConnectionFailed, "the members have continued without this peer"};
     state_.counters.run.model_steps = std::max(state_.counters.run.model_steps, epochs_->account().done());
     if (deal.given_up != 0) {
@@ -156,6 +162,11 @@ Status AdaptiveMethod::follow_samples(const SyncVerdict &own, adaptive::VerdictA
                        "the training cannot continue: the steps with " + std::to_string(deal.given_up) +
                            " samples have failed three times, from place " + std::to_string(deal.first_given_up) +
                            " of this epoch's order on. One of them can be invalid. Check the data and the learning rate");
+    }
+    if (epochs_->repeats_batches()) {
+        return refusal(collectives_.leave_file(),
+                       "this machine trains on the same batches as a member. Pass your stream as the loader, take your files "
+                       "from peer.shards(files), or give each machine its own data");
     }
     verdict.request_step = adaptive::kAnyStep;
     verdict.has_all_steps = deal.ends_epoch;

@@ -99,7 +99,7 @@ Status SyncReport::decide(Collectives &collectives, const Average &average, Sync
     out.samples.assign(all.begin() + kSyncWords, all.end());
     if (!out.samples.empty()) {
         std::uint64_t whole = 0, used = 0;
-        for (const SampleReport &one : sample_words::reports_in(out.samples)) {
+        for (const SampleReport &one : sample_words::reports_in(out.samples, samples.slots)) {
             whole += one.whole;
             used += one.used;
         }

@@ -64,6 +64,7 @@ struct SyncReport {
         /// This member's SampleReport, encoded as in sample_words.h.
         std::vector<std::uint64_t> words;
         std::size_t slot = 0;
+        std::size_t slots = 0;
         /// The number of samples of the present epoch that the model lacks.
         std::uint64_t open = 0;
         std::string attachment;

@@ -7,8 +7,6 @@ import multiprocessing
 from collections.abc import Callable
 from typing import Any, Literal
 
-from torch.utils.data import IterableDataset
-
 from ..._arguments import flag
 from .._base import _launcher
 from .._base._termination import shield_forked_workers
@@ -19,6 +17,7 @@ from .._loop._participant import Participant, check_method, loop_of
 from .._loop._parts import Parts
 from .._loop._saves._clock_saves import ClockSaves
 from .._loop._saves._framework_saves import Saves
+from .._loop._streams._choice import is_stream
 from .._trainer._calls import can_continue, end_if_left
 from .._trainer._methods import AutoDiLoCo
 from .._trainer._trainer import Trainer, TrainerStatus
@@ -79,21 +78,16 @@ class Callback:
         `program` has the arguments of `Participant` that come from the framework."""
         return Participant(self._method, model, _framework=self._framework, **{**program, **self.settings})
 
-    def _choose_sharing(self, loaders: list[Any], has_max_steps: bool, is_possible: bool = True) -> None:
+    def _choose_sharing(self, loaders: list[Any], has_steps: bool, is_possible: bool = True) -> None:
         """Decides whether this training shares its epochs, unless the program has decided that.
 
-        `is_possible` is false if the framework's own settings prevent it."""
+        `has_steps` says that a number of steps bounds the training.
+        `is_possible` is false if the framework's own settings prevent the sharing."""
         if not self._chooses_sharing:
             return
         data = getattr(loaders[0], "dataset", None) if len(loaders) == 1 else None
-        self._shares_epochs = is_possible and length_of(data) is not None and not isinstance(data, IterableDataset)
-        if self._shares_epochs and has_max_steps:
-            raise _launcher.refusal(
-                ValueError(
-                    "invalid argument: max_steps can count the work of all machines or of each one. Pass share_epochs=True if "
-                    "the machines should divide these steps, or share_epochs=False if each should make them all"
-                )
-            )
+        has_length = length_of(data) is not None or (has_steps and len(loaders) == 1 and is_stream(loaders[0]))
+        self._shares_epochs = is_possible and has_length
 
     def _join_run(self, step: int, batches_per_step: int, write: Callable[[str], str]) -> Saves:
         assert self.participant is not None

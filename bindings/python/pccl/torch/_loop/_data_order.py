@@ -24,8 +24,6 @@ from . import _random
 _GOLDEN = (5**0.5 - 1) / 2
 _SPREAD = 8
 _SEEDS_PER_STEP = 1_000_003
-_MOST_SKIPPED = 20_000
-"""The most samples that a peer skips in an iterable dataset. It can only skip by reading, and the members wait meanwhile."""
 _MOST_INDICES = 1_000_000
 """The most sample indices that a peer stores for the batches that it postpones to the end of the epoch. A larger data set raises
 the limit to one index per sample."""
@@ -83,8 +81,6 @@ class _Turn:
         self.inner = inner
         self.start = 0.0
         """The offset at which this peer starts to read, as a fraction from 0 to 1 of the range over which peers are spread."""
-        self.window = 0
-        """The number of batches at the beginning of an iterable dataset over which the peers' starting points are spread."""
         self.per_step = 1
         """The number of batches in one optimizer step."""
         self.epoch: int | None = None
@@ -207,40 +203,17 @@ class _SamplerTurn(_Turn):
 
 
 class _StreamTurn(_Turn):
-    """The rotated order of an iterable dataset. `inner` yields samples, and each loader worker makes batches of `per_batch`."""
+    """The order of an iterable dataset, which only skips the batches before a checkpoint. Each has `per_batch` samples."""
 
     def __init__(self, inner: Any, per_batch: int) -> None:
         super().__init__(inner)
         self.per_batch = per_batch
-        self.has_own_place = False
-        """Whether the loader has restored its own position from a checkpoint, so that the next iteration must not be rotated."""
 
     def items(self) -> Iterator[Any]:
         self.begin()
-        worker = torch.utils.data.get_worker_info()
-        workers = worker.num_workers if worker else 1
         skip = self.skip
         self.skip = 0
-        has_own_place = self.has_own_place
-        self.has_own_place = False
-        first = 0 if has_own_place else self.first_of(self.window // workers) * self.per_batch
-        return itertools.islice(self._turned(first) if first else self.inner, skip * self.per_batch, None)
-
-    def _turned(self, first: int) -> Iterator[Any]:
-        samples = iter(self.inner)
-        length = sum(1 for _ in itertools.islice(samples, first))
-        batch = list(itertools.islice(samples, self.per_batch))
-        # If the data set has ended before the starting point, that point is chosen again from the real length.
-        if len(batch) < self.per_batch:
-            first = self.first_of(length // self.per_batch) * self.per_batch
-            samples = itertools.islice(self.inner, first, None)
-            batch = list(itertools.islice(samples, self.per_batch))
-        while len(batch) == self.per_batch:
-            yield from batch
-            batch = list(itertools.islice(samples, self.per_batch))
-        yield from itertools.islice(self.inner, first) if first else ()
-        # An incomplete batch must come last, or the loader would fill it with samples of the next batch.
-        yield from batch
+        return itertools.islice(self.inner, skip * self.per_batch, None)
 
 
 def _resume_workers(loader: Any, order: _StreamTurn) -> Iterator[Any]:
@@ -252,7 +225,6 @@ def _resume_workers(loader: Any, order: _StreamTurn) -> Iterator[Any]:
     skip = order.skip
     order.skip = 0
     batches: Iterator[Any] = new_iterator(loader)
-    order.has_own_place = False
     for _ in itertools.islice(batches, skip):
         pass
     return batches
@@ -314,11 +286,11 @@ def is_plain(loader: Any) -> bool:
 class DataOrder:
     """Makes a loader start each epoch at this peer's own offset, until `close`.
 
-    `stream` is the peer's number that selects the offset, and 0 keeps the program's order. `batches` is how many batches the peer
-    will train on, if that is known. `step` enters the seed, so that a recreated loader gets new random numbers. A loader that has
+    `stream` is the peer's number that selects the offset, and 0 keeps the program's order. An iterable dataset has no
+    offset. `step` enters the seed, so that a recreated loader gets new random numbers. A loader that has
     a proxy already keeps the order that it has drawn."""
 
-    def __init__(self, loader: Any, stream: int, batches: int | None = None, per_step: int = 1, step: int = 0) -> None:
+    def __init__(self, loader: Any, stream: int, per_step: int = 1, step: int = 0) -> None:
         # Accelerate wraps the real DataLoader in `base_dataloader`.
         loader = getattr(loader, "base_dataloader", loader)
         self._loader = loader
@@ -343,14 +315,10 @@ class DataOrder:
             turn = _StreamTurn(source, per_batch) if is_stream else _SamplerTurn(source)
             self.turn = turn
             self._install(_proxy_of(turn))
-        turn.start = stream * _GOLDEN % 1
+        turn.start = 0.0 if is_stream else stream * _GOLDEN % 1
         turn.per_step = per_step
         turn.was_read = False
         if not isinstance(turn, _SamplerTurn):
-            turn.window = self._window(stream, batches, per_batch)
-            if stream:
-                # Persistent workers must be restarted, because they have a copy of the old order.
-                forget_workers(loader)
             return
         turn.most_indices = max(_MOST_INDICES, length_of(loader.dataset) or 0)
         turn.per_batch = per_batch
@@ -359,14 +327,6 @@ class DataOrder:
             # other steps than they do after it has resumed, so that draw must not change the random numbers of dropout.
             loader.generator = torch.Generator().manual_seed((torch.initial_seed() + stream + step * _SEEDS_PER_STEP) % 2**63)
             turn.private = [loader.generator]
-
-    @staticmethod
-    def _window(stream: int, batches: int | None, per_batch: int) -> int:
-        if batches and batches * per_batch * _SPREAD <= _MOST_SKIPPED:
-            return batches * _SPREAD
-        if stream:
-            warn_of_same_data(f"peers begin at most {_MOST_SKIPPED} samples apart in an iterable dataset")
-        return max(_MOST_SKIPPED // per_batch, _SPREAD)
 
     def _install(self, source: Any) -> None:
         # DataLoader refuses a plain assignment to these attributes after its construction.
@@ -394,10 +354,8 @@ class DataOrder:
     def is_bypassed(self) -> bool:
         """Returns whether the loader should use this peer's order, but has never read from the proxy.
 
-        It returns False for an iterable dataset with workers, because they read copies that this process cannot observe."""
-        if self.turn is None or (self._name == "dataset" and self._loader.num_workers):
-            return False
-        return bool(self.turn.start) and not self.turn.was_read
+        It returns False for an iterable dataset, which has no offset."""
+        return self.turn is not None and bool(self.turn.start) and not self.turn.was_read
 
     def note_epoch(self, epoch: int) -> None:
         """Records the current epoch without calling `set_epoch`, for a program that sets the epoch of its samplers itself."""
@@ -429,7 +387,6 @@ class DataOrder:
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
         if isinstance(self.turn, _StreamTurn):
-            self.turn.has_own_place = restores_place(self._loader) and hasattr(self.turn.inner, "load_state_dict")
             self._prepare_workers()
         elif state and isinstance(self.turn, _SamplerTurn):
             self.turn.drawn = state["drawn"]

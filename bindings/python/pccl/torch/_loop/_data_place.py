@@ -40,7 +40,6 @@ class DataPlace:
         """The number that actually selects the data order: `stream` if the peer varies its data, and otherwise 0."""
         self.per_step = 1
         """The number of batches in one optimizer step."""
-        self._batches: int | None = None
         self.position = (0, 0)
         """The current epoch, and the number of batches that were read in it."""
         self._epoch_random: dict[str, Any] | None = None
@@ -67,13 +66,12 @@ class DataPlace:
     def load(self, parts: dict[str, Any]) -> None:
         self.saved = {name: parts[name] for name in ("orders", "random", "epoch_random") if name in parts}
 
-    def begin(self, stream: int, steps: int | None, resumes: bool) -> None:
+    def begin(self, stream: int, resumes: bool) -> None:
         """Sets up the data order and the random generators after the peer has joined.
 
         `stream` is the number that selects both. `resumes` is true if it is the number from the peer's checkpoint, so that both
         continue from there."""
         self._stream = stream if self.varies else 0
-        self._batches = steps and steps * self.per_step
         self.stream = stream
         self._was_loaded = bool(self.saved)
         if not resumes:
@@ -97,7 +95,7 @@ class DataPlace:
         self.loaders = loaders
         states = self.saved.get("orders", [])
         if self.varies or needs_orders or self.orders or states:
-            self.orders = [DataOrder(loader, self._stream, self._batches, self.per_step, step) for loader in loaders]
+            self.orders = [DataOrder(loader, self._stream, self.per_step, step) for loader in loaders]
         for order, state in zip(self.orders, states, strict=False):
             order.load_state_dict(state)
         self._batch_samples = None

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import functools
 import json
 import math
 import warnings
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import torch
@@ -28,6 +29,7 @@ from ._progress_check import ProgressCheck
 from ._repetition import Repetition
 from ._restore import Plan, epoch_after_return
 from ._samples import Samples, differing_field, read_samples
+from ._streams._loans import Loans, key_of, lent_items
 
 
 class EpochLoop(Loop):
@@ -85,6 +87,8 @@ class EpochLoop(Loop):
         cause = ""
         if self._data.varies and (other := self._received.parts.get("data")):
             cause = difference_of_subsets(self._data_seen, other)
+            if not cause and self._shared.stream and self._samples.keys().isdisjoint(other["samples"]) and other["samples"]:
+                cause = "only one of the two streams has enough shards to lend. Copy the same data to each machine"
             if not cause and (field := differing_field(self._samples, other["samples"])):
                 cause = (
                     f"{field} has other values at the same indices. Copy the same data to each machine, sort lists of files and "
@@ -158,7 +162,9 @@ class EpochLoop(Loop):
         if not self._data_seen:
             loader = getattr(self._shared.loader, "base_dataloader", self._shared.loader)
             self._data_seen = describe_data(loader)
-            if self._data.varies and self._readers.place()[0] == 0:
+            if self._shared.stream:
+                self._samples = self._shared.stream.samples
+            elif self._data.varies and self._readers.place()[0] == 0:
                 self._samples = read_samples(loader)
             self._shared.compare_processes(self._data_seen)
         return hash_of(self._data_seen)
@@ -461,6 +467,18 @@ class EpochLoop(Loop):
             if shared.is_over:
                 self.report(Event.RUN_THROUGH)
 
+    def shards[T](self, items: Sequence[T]) -> Iterator[T]:
+        self._check_joined()
+        if self._shared.stream:
+            raise TypeError("this participant divides the stream of its loader already. Leave the loader out, or iterate over it")
+        loans = Loans(self._calls, len(items), key_of(items))
+
+        def wait() -> TrainerStatus:
+            status = self._shared.wait_for_shard(functools.partial(loans.wait, 1))
+            return self._wait(status) if loans.open(1) and not self._shared.has_open_step else status
+
+        return lent_items(items, loans, lambda: self._between_steps(wait), lambda: self.done)
+
     def epochs(self) -> Iterator[int]:
         self._check_joined()
         return self._epochs()
@@ -480,6 +498,9 @@ class EpochLoop(Loop):
                 if not self._life.in_run:
                     self._repetition = None
                     return self.report(Event.LAST_BODY_RETURNS)
+                # A program that counts its steps leaves its last epoch with `break`. That is the end of its training.
+                if not self._shared.has_epoch_ended and self._shared.is_last_epoch and self._shared.has_stepped:
+                    return self.report(StopCause.EARLY_STOP)
                 if not self._shared.has_epoch_ended:
                     raise RuntimeError(
                         f"epoch {self._shared.epoch} has batches left: the loop has not run through peer.batches(). "

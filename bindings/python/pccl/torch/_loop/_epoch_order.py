@@ -150,15 +150,17 @@ def process_seeded(number: int) -> Iterator[None]:
 class EpochOrder:
     """The order of the samples in each shared epoch. It turns ranges of positions in that order into data set indices."""
 
-    def __init__(self, loader: Any, rank: int, ranks: int, of_readers: Callable[[Any], list[Any]]) -> None:
+    def __init__(
+        self, loader: Any, rank: int, ranks: int, of_readers: Callable[[Any], list[Any]], most_batches: int | None = None
+    ) -> None:
         """Inspects the loader's sampler, and raises ValueError if its epochs cannot be shared.
 
         This process is number `rank` of the `ranks` processes that can read different batches. `of_readers` gathers one value
-        from each of those."""
+        from each of those. With `most_batches`, an epoch has only the beginning of its order."""
         # Accelerate wraps the real DataLoader in `base_dataloader`.
         base = getattr(loader, "base_dataloader", loader)
         if isinstance(base.dataset, IterableDataset) or length_of(loader) is None:
-            raise _refuse("a stream has no indices or no length", "Use total_steps instead, or max_steps without share_epochs")
+            raise _refuse("the loader has no indices or no length", "Pass a DataLoader of the stream itself, and max_steps")
         given: Any = base.sampler if base.batch_sampler is None else base.batch_sampler
         if length_of(given) is None:
             raise _refuse(
@@ -177,7 +179,7 @@ class EpochOrder:
         self._cursors: list[dict[str, int]] = [{}]
         """The integer attributes, for each epoch, that the sampler has changed in itself while it drew the earlier epochs."""
         with process_seeded(0):
-            self.places = len(_seeded(self._source, 0, 0))
+            self._all_places = len(_seeded(self._source, 0, 0))
         generator = getattr(self._source, "generator", None)
         self.own_seed = generator.initial_seed() if isinstance(generator, torch.Generator) else torch.initial_seed()
         self._drawn: dict[tuple[int, int], Sequence[Any]] = {}
@@ -187,11 +189,11 @@ class EpochOrder:
         """The id in `_SHUFFLES` of the standard shuffle that this program's sampler draws, or 0 if it draws another order."""
         self._used_shuffle = 0
         """The id of the shuffle that is actually used. It differs from `shuffle` if the run began with the other standard one."""
-        self.shuffle = _shuffle_of(self._source, self.places) or self._observe_shuffle()
+        self.shuffle = _shuffle_of(self._source, self._all_places) or self._observe_shuffle()
         self._used_shuffle = self.shuffle
         # RandomSampler and DistributedSampler get the same fingerprint. It only reveals a PyTorch that permutes differently.
         if self.shuffle:
-            self.fingerprint = _fingerprint(_shuffled(1, min(self.places, 10 * _COMPARED), 0, 0, _COMPARED))
+            self.fingerprint = _fingerprint(_shuffled(1, min(self._all_places, 10 * _COMPARED), 0, 0, _COMPARED))
         self._rank, self.ranks, parts = self._observe_division(loader, given, rank, of_readers) if ranks > 1 else (0, 1, 1)
         is_split = getattr(given, "split_batches", False) or getattr(loader, "split_batches", False)
         size = source.batch_size // (parts if is_split else 1) if self.is_of_samples else 1
@@ -200,9 +202,14 @@ class EpochOrder:
         self.per_batch = size * parts
         """How many items of the order make up what `len(loader)` counts as one batch."""
         # The comparison is generous, because a sampler's length can depend on its seed.
-        if self.places > max(len(given) + 1, 1.5 * len(given)) * self.per_batch:
-            among = round(self.places / (len(given) * size))
+        if self._all_places > max(len(given) + 1, 1.5 * len(given)) * self.per_batch:
+            among = round(self._all_places / (len(given) * size))
             raise _refuse(f"the sampler divides the data among {among} ranks", "Give each machine the whole data set")
+        self.places = self._all_places
+        """The number of items in an epoch."""
+        if most_batches is not None and most_batches < self.batches:
+            self.batches = most_batches
+            self.places = min(self.places, most_batches * self.per_batch)
 
     def _observe_shuffle(self) -> int:
         """Draws the order to compute `fingerprint`. Returns the id of the standard shuffle that it matches, or 0."""
@@ -212,7 +219,9 @@ class EpochOrder:
                 "the sampler draws two orders from one seed", "Draw from its `generator`, or from PyTorch's default one"
             )
         known = () if type(self._source) is SequentialSampler else reversed(_SHUFFLES)
-        return next((one for one in known if _fingerprint(_shuffled(one, self.places, 0, 0, _COMPARED)) == self.fingerprint), 0)
+        return next(
+            (one for one in known if _fingerprint(_shuffled(one, self._all_places, 0, 0, _COMPARED)) == self.fingerprint), 0
+        )
 
     def _observe_division(
         self, loader: Any, given: Any, rank: int, of_readers: Callable[[Any], list[Any]]
@@ -223,7 +232,7 @@ class EpochOrder:
         program's own loader divides the data."""
         with process_seeded(0):
             own = _fingerprint([_plain(one) for one in itertools.islice(_seeded(given, 0, 0, is_whole=False), _COMPARED)])
-        firsts, orders = zip(*of_readers((own, (self.places, self.fingerprint))), strict=True)
+        firsts, orders = zip(*of_readers((own, (self._all_places, self.fingerprint))), strict=True)
         parts = list(dict.fromkeys(firsts))
         ranks = len(firsts)
         if len(parts) == 1:
@@ -244,7 +253,7 @@ class EpochOrder:
 
     def forget(self) -> None:
         """Drops the cached order, because the program can have changed its sampler. A standard shuffle stays cached."""
-        if not _shuffle_of(self._source, self.places):
+        if not _shuffle_of(self._source, self._all_places):
             self._drawn = {}
 
     def use_shuffle(self, number: int) -> None:
@@ -256,23 +265,23 @@ class EpochOrder:
 
     def _draw(self, seed: int, epoch: int, most: int | None = None) -> Any:
         if self._used_shuffle != self.shuffle:
-            return _shuffled(self._used_shuffle, self.places, seed, epoch, most)
-        if number := _shuffle_of(self._source, self.places):
-            return _shuffled(number, self.places, seed, epoch, most)
+            return _shuffled(self._used_shuffle, self._all_places, seed, epoch, most)
+        if number := _shuffle_of(self._source, self._all_places):
+            return _shuffled(number, self._all_places, seed, epoch, most)
         if type(self._source) is SequentialSampler:
-            return range(self.places)[:most]
+            return range(self._all_places)[:most]
         is_of_torch = all(type(one).__module__.startswith("torch.") for one in _layers(self._source))
         while not is_of_torch and len(self._cursors) <= epoch and (len(self._cursors) == 1 or self._cursors[-1]):
             self._draw(seed, len(self._cursors) - 1)
         cursor = self._cursors[min(epoch, len(self._cursors) - 1)]
         with contextlib.nullcontext() if is_of_torch else process_seeded(_hash((seed, epoch), 4)):
             before = _integers_of(sampler := _seeded(self._source, seed, epoch, cursor))
-            endless = max(4 * self.places, 2 * self.length) + _SPARE_ITEMS
+            endless = max(4 * self._all_places, 2 * self.length) + _SPARE_ITEMS
             items = map(_plain, itertools.islice(sampler, most or endless))
             head = list(itertools.islice(items, 1))
             order = array.array("q", itertools.chain(head, items)) if head and type(head[0]) is int else head + list(items)
         if len(order) == endless:
-            why = f"the sampler, a {type(self._source).__name__}, has the length {self.places} and does not end"
+            why = f"the sampler, a {type(self._source).__name__}, has the length {self._all_places} and does not end"
             raise _refuse(why, "End its iteration after one epoch, or use total_steps")
         if most is None and len(self._cursors) == epoch + 1:
             self._cursors.append(cursor | dict(_integers_of(sampler).items() - before.items()))
@@ -288,7 +297,7 @@ class EpochOrder:
             if (seed, epoch) not in self._drawn:
                 self._drawn = {(seed, epoch): self._draw(seed, epoch)}
             order = self._drawn[seed, epoch]
-            part = order[first * len(order) // self.places : (first + count) * len(order) // self.places]
+            part = order[first * len(order) // self._all_places : (first + count) * len(order) // self._all_places]
             items += part.tolist() if torch.is_tensor(part) else part
         found = []
         for first in range(0, len(items), self.per_take):

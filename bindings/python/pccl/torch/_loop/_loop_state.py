@@ -10,7 +10,7 @@ import functools
 import json
 import warnings
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -237,6 +237,9 @@ class Loop:
     def epochs(self) -> Iterator[int]:
         raise TypeError("this participant has no epochs. Pass epochs= and loader= to Participant")
 
+    def shards[T](self, items: Sequence[T]) -> Iterator[T]:
+        raise TypeError("the run lends shards only if its machines share its steps. Pass max_steps= instead of total_steps=")
+
     # ---- Before the join
 
     def use_checkpointer(self, checkpointer: Checkpointer) -> None:
@@ -393,7 +396,7 @@ class Loop:
         if plan.source == "member":
             self._final_model.forget()
             _dormant.load(self._model.trained, self._relocate, self._received.parts.get("dormant values", {}))
-        self._data.begin(stream, self._total_steps, resumes=plan.draws == "continue")
+        self._data.begin(stream, resumes=plan.draws == "continue")
         self._program.adopt(self._received)
         if plan.objects == "member":
             self._registered.take(self._received.parts.get("objects", {}), count > 0 and self._method.status.world_size > 1)

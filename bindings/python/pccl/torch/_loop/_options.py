@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from numbers import Real
 from typing import Any
@@ -9,9 +10,34 @@ from typing import Any
 from ..._arguments import flag, integer, optional_path, shown
 from .._base._launcher import of_sharing
 from .._model._schedules._step_rates import can_scale
+from ._data_order import length_of
 
 MOST_BATCHES = 65535
 """The largest number of accumulated batches per step that a run can divide among its machines."""
+
+ENDLESS = 1 << 32
+"""The number of batches in the only epoch of a loader without a length."""
+
+
+def length_of_run(steps: int, per_step: int, batches: int | None) -> dict[str, Any]:
+    """Returns the arguments of `Participant` for a run of `steps` steps with `per_step` batches each.
+
+    `batches` is the number of batches in an epoch, or None if the loader has no length."""
+    if batches is None:
+        return {"epochs": steps * per_step / ENDLESS, "_epoch_batches": ENDLESS}
+    return {"epochs": steps / max(1, math.ceil(batches / per_step))}
+
+
+def _with_epochs(given: dict[str, Any]) -> dict[str, Any]:
+    """Returns the arguments of `Participant` with the epochs that its `max_steps` amounts to."""
+    for other in ("epochs", "total_steps"):
+        if given[other] is not None:
+            raise TypeError(f"invalid argument: both max_steps and {other} are given. Pass one of them")
+    steps = integer(given["max_steps"], "max_steps", 1, ENDLESS // 2)
+    per_step = 1 if given["accumulation"] is None else batches_of(given["accumulation"])
+    loaders = listed(given["loader"])
+    length = length_of_run(steps, per_step, length_of(loaders[0]) if loaders else None)
+    return given | length | {"loader": loaders or range(ENDLESS)}
 
 
 def listed(things: Any) -> list[Any]:
@@ -58,6 +84,10 @@ class Options:
     schedulers: list[Any]
     loaders: list[Any]
     epochs: float | None
+    epoch_batches: int | None
+    """The number of batches in an epoch, if that is not the loader's length."""
+    max_steps: int | None
+    has_loader: bool
     scale_lr: bool
     accumulation: Any
     stated_batches: int | None
@@ -82,11 +112,13 @@ class Options:
         """Validates `given`, the arguments of `Participant` by name, and returns them as `Options`.
 
         `is_of_framework` is true if a callback for Lightning or Transformers creates the participant."""
+        has_loader = bool(listed(given["loader"]))
+        given = given if given["max_steps"] is None else _with_epochs(given)
         epochs = given["epochs"]
         optimizers = listed(given["optimizer"])
         loaders = listed(given["loader"])
         if flag(given["different_data"], "different_data") and epochs is not None:
-            raise ValueError("invalid argument: sites with different_data cannot share epochs. Give the run a number of steps")
+            raise ValueError("invalid argument: sites with different_data cannot share epochs or max_steps. Pass total_steps")
         if epochs is not None:
             check_epochs(epochs, given["total_steps"], loaders)
         can_scale_rate = epochs is not None and bool(optimizers)
@@ -106,6 +138,9 @@ class Options:
             schedulers=listed(given["scheduler"]),
             loaders=loaders,
             epochs=epochs,
+            epoch_batches=given["_epoch_batches"],
+            max_steps=given["max_steps"],
+            has_loader=has_loader,
             scale_lr=scale_lr,
             accumulation=given["accumulation"],
             stated_batches=stated,

@@ -9,7 +9,7 @@ import os
 import time
 import warnings
 import weakref
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from types import TracebackType
 from typing import Any, Self, TypeVar
@@ -53,6 +53,8 @@ from ._peer_state import PeerState
 from ._registered import Registered
 from ._saves._directory_saves import Autosave
 from ._shared_epochs import SharedEpochs
+from ._streams._choice import is_stream
+from ._streams._same_batches import SameBatches
 
 _Result = TypeVar("_Result")
 _PUBLISH_EVERY_S = 1.0
@@ -131,6 +133,8 @@ class Participant:
         loader: A DataLoader, or a list of them. Without `epochs`, each peer reads all of it, starting at its own offset.
             With `epochs`, it can be wrapped, or be `range(steps)` for a program that draws its own batches.
         epochs: The number of epochs that the peers share. Together they train on each sample once per epoch.
+        max_steps: The number of steps that the program would make alone. The peers share them, as they share `epochs`. The loader
+            can have a stream, which the run divides. Without a loader, the program can take its files from `shards`.
         scale_lr: With `epochs`, the run compensates for each peer seeing fewer samples: it divides `accumulation` among the
             machines, and multiplies the learning rate by up to the number of machines that remain after that division.
             Pass False if the program has raised its learning rate for that itself.
@@ -138,7 +142,7 @@ class Participant:
             this number. With a number, divide each loss by `peer.accumulation`, and make a step if `peer.ends_step`. Clip with
             `peer.clip_grad_norm_`.
         divide_accumulation: False keeps the program's accumulation, so that `scale_lr` only raises the learning rate.
-        total_steps: The step of the fastest peer at which the run ends. Use it instead of `epochs`. With None, it has no end.
+        total_steps: The number of steps of each peer, in place of `epochs` or `max_steps`. With None, it has no end.
         checkpoint_dir: A path, or a URL of fsspec. The peer saves there, resumes from there, and writes `model.safetensors`.
         export_each_save: False writes `model.safetensors` only at the first save and at the end, for a large frozen base.
         master: The master's address or join string. The default is PCCL_MASTER, or the master on this machine.
@@ -163,7 +167,7 @@ class Participant:
     """The run's step: the number of inner steps that it has made. With `epochs`, it is the number of steps that this program
     would need on its own for the work that the run has done."""
     stream: int = _of_loop("stream", lambda peer: peer._loop_parts.data.stream)
-    """A number that differs between the peers, and selects this peer's order of the data. A checkpoint preserves it."""
+    """A number that differs between the peers, and seeds this peer's order of the data. A checkpoint preserves it."""
     total_steps: int | None = _of_loop("total_steps", lambda peer: peer._loop.total_steps)
     in_run: bool = _of_loop("in_run", lambda peer: peer._loop.life.in_run)
     accumulation = _Computed(lambda peer: _stated_accumulation(peer).read_size())
@@ -187,6 +191,7 @@ class Participant:
         scheduler: Any = None,
         loader: Any = None,
         epochs: float | None = None,
+        max_steps: int | None = None,
         scale_lr: bool | None = None,
         accumulation: Any = None,
         divide_accumulation: bool = True,
@@ -201,6 +206,7 @@ class Participant:
         average_outside: bool = True,
         different_data: bool = False,
         _framework: Framework | None = None,
+        _epoch_batches: int | None = None,
         **settings: Any,
     ) -> None:
         given = dict(locals())
@@ -210,8 +216,11 @@ class Participant:
             model = method
             method = None
         model = _one_module(model)
-        make = check_method(method, settings, flag(different_data, "different_data") or epochs is not None)
+        make = check_method(
+            method, settings, flag(different_data, "different_data") or epochs is not None or max_steps is not None
+        )
         self._loop_options = Options.checked(given, is_of_framework=_framework is not None)
+        epochs = self._loop_options.epochs
         data = DataPlace(self._loop_options.loaders if epochs is None else [], self._loop_options.vary_data)
         reshard(model)
         self._framework = _framework or Framework()
@@ -241,6 +250,7 @@ class Participant:
         self._device_losses = DeviceLosses()
         self._division = Accumulation(self._calls, self._model, self._loop_options)
         self._average_watch = AverageWatch({}, [])
+        self._same_batches = SameBatches(self._calls, self.method._program)
         self._owes_advice = self.method._readers.place()[0] == 0
         """Whether this process has yet to log the hints for a run of several members. Only a machine's first process logs
         them."""
@@ -337,7 +347,7 @@ class Participant:
         if not self._traits.counts_samples:
             raise ValueError(
                 f"invalid argument: {type(self.method).__name__} cannot share epochs. Use AutoDiLoCo, which also trains alone, "
-                "or give the run a number of steps (total_steps, max_steps)"
+                "or give each peer a number of steps (total_steps, or max_steps with share_epochs=False)"
             )
         options = self._loop_options
         shared = SharedEpochs(self._calls, self.method._readers, options, self._division)
@@ -390,6 +400,10 @@ class Participant:
         except BaseException:
             self.leave()
             raise
+        options = self._loop_options
+        is_undivided = any(isinstance(one, range) if self._loop_parts.shared else is_stream(one) for one in options.loaders)
+        if is_undivided and options.vary_data and self.in_run and self._entry is not None and self._model.root is not None:
+            self._same_batches.watch(self._model.root)
 
     def _advise(self) -> None:
         """Logs hints about settings that matter only with several members. It is called once, when the run first has several."""
@@ -422,6 +436,7 @@ class Participant:
             for one in losses:
                 self._watch(None if callable(one) else one, status)
 
+        self._same_batches.note_step()
         before = self.steps
         status = self._loop.step(samples, watch)
         if repeats:
@@ -535,6 +550,17 @@ class Participant:
         After `load_state_dict`, they continue where they were. Within a loop over `epochs`, they end with the epoch."""
         yield from self._loop.batches(lambda: self.done)
 
+    def shards[T](self, items: Sequence[T]) -> Iterator[T]:
+        """Yields this machine's next item of a list, such as the name of a file, until `done`. It needs `max_steps`.
+
+        No two machines get the same item in one pass over the list, and the next pass follows. An item counts as read when you
+        ask for the next one. The items of a lost machine are given out again. All processes of a machine get the same items."""
+        if not isinstance(items, Sequence) or isinstance(items, str | bytes):
+            raise TypeError(f"invalid argument: items is {shown(items)}. Pass a list that has the same order at all machines")
+        if not items:
+            raise ValueError("invalid argument: items is empty. Pass at least one item")
+        return self._loop.shards(items)
+
     def begin_epoch(self, epoch: int, batch: int, begin: Callable[[], _Result]) -> _Result:
         """Calls `begin`, which must create an iterator of the loaders, and returns its result.
 
@@ -574,6 +600,7 @@ class Participant:
             end_if_left(self._calls, self.method._island)
 
     def _finish(self, keep_state: bool = False, early_stop: bool = False) -> None:
+        self._same_batches.close()
         if not self.in_run:
             return
         try:
@@ -585,6 +612,7 @@ class Participant:
 
     def leave(self) -> None:
         """Leaves the run at once, so that no peer waits for this one. Does nothing outside a run."""
+        self._same_batches.close()
         self._loop.leave()
 
     def __enter__(self) -> Self:

@@ -17,6 +17,13 @@ from .._base._termination import begin_worker, is_under_runner
 from .._base._torch_private import forget_workers, resume_prefetching
 
 
+def on_device(loader: Any, batch: Any) -> Any:
+    """Moves the batch to the device of a loader that Accelerate has prepared."""
+    if not hasattr(loader, "base_dataloader") or getattr(loader, "device", None) is None:
+        return batch
+    return importlib.import_module("accelerate.utils").send_to_device(batch, loader.device)
+
+
 class _Requests:
     """A sampler that yields the batch indices that `Prefetcher` queues.
 
@@ -97,12 +104,7 @@ class Prefetcher:
                     "for each of its sampler. Use a DataLoader that does, or total_steps"
                 )
             if requests.sent.popleft() == plan[0]:
-                return self._on_device(batch)
-
-    def _on_device(self, batch: Any) -> Any:
-        if self._given is self._base or getattr(self._given, "device", None) is None:
-            return batch
-        return importlib.import_module("accelerate.utils").send_to_device(batch, self._given.device)
+                return on_device(self._given, batch)
 
     def end_epoch(self) -> None:
         self._batches = None

@@ -73,6 +73,17 @@ def _fields_of(value: Any, name: str) -> Iterator[tuple[str, Summary]]:
             yield name, _summary_of(torch.from_numpy(array.astype(float if array.dtype.kind == "f" else int)))
 
 
+def summary_of(sample: Any) -> dict[str, Summary]:
+    return dict(list(_fields_of(sample, "sample"))[:_MOST_FIELDS])
+
+
+def agreeing_fields(first: list[dict[str, Summary]], second: list[dict[str, Summary]]) -> Samples:
+    """Returns the fields that are equal in two readings of the same samples."""
+    names = sorted({name for sample in first for name in sample})[:_MOST_FIELDS]
+    columns = {name: [sample.get(name) for sample in first] for name in names}
+    return {name: column for name, column in columns.items() if column == [sample.get(name) for sample in second]}
+
+
 class _Summaries(Dataset[dict[str, Summary]]):
     """Reads each sample with the global random generators seeded by its index, and summarizes it."""
 
@@ -81,7 +92,7 @@ class _Summaries(Dataset[dict[str, Summary]]):
 
     def __getitem__(self, index: int) -> dict[str, Summary]:
         with process_seeded(index % 2**32), torch.device("cpu"):
-            return dict(list(_fields_of(self._dataset[index], "sample"))[:_MOST_FIELDS])
+            return summary_of(self._dataset[index])
 
 
 def read_samples(loader: Any) -> Samples:
@@ -105,9 +116,7 @@ def read_samples(loader: Any) -> Samples:
             )
             both = list(reader)
             first, second = both[:count], both[count:]
-        names = sorted({name for sample in first for name in sample})[:_MOST_FIELDS]
-        columns = {name: [sample.get(name) for sample in first] for name in names}
-        return {name: column for name, column in columns.items() if column == [sample.get(name) for sample in second]}
+        return agreeing_fields(first, second)
     return {}
 
 

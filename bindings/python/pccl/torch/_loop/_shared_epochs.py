@@ -15,16 +15,18 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from ..._pccl import Epochs, Setup, StepReport
-from .._base._launcher import refusal
+from .._base._launcher import of_sharing, refusal
 from .._model._schedules._schedule import has_length
 from .._trainer._calls import LoopCalls
 from .._trainer._readers import Readers
 from .._trainer._status import TrainerStatus
 from ._accumulation import Accumulation
 from ._data_check import difference
+from ._data_order import length_of
 from ._epoch_order import EpochOrder
-from ._options import Options
-from ._prefetch import Prefetcher
+from ._options import ENDLESS, Options
+from ._prefetch import Prefetcher, on_device
+from ._streams._choice import Stream, is_stream, open_stream
 from ._wrapped_loader import WrappedLoader
 
 
@@ -41,14 +43,26 @@ class SharedEpochs:
         assert options.epochs is not None
         self._calls = calls
         self._readers = readers
-        self._wrapper = WrappedLoader(options.loaders[0])
+        [given] = options.loaders
+        self.stream: Stream | None = None
+        """The source of the batches if the loader has a stream. The run then counts batches, as those of a range."""
+        self._given = given
+        if is_stream(given):
+            if (batches := options.epoch_batches or length_of(given)) is None:
+                raise of_sharing(ValueError("invalid argument: a stream without a length has no epochs. Give the run max_steps"))
+            self.stream = open_stream(given, calls, readers, is_common=options.vary_data)
+            given = range(batches)
+        self._wrapper = WrappedLoader(given)
+        self._has_max_steps = options.max_steps is not None
+        self._counts_steps = not options.has_loader and not options.stated_batches
+        """Whether each step counts as one batch, even if the program does not iterate over `batches`."""
         self._epochs = options.epochs
         self.accumulation = accumulation
         loader = self._wrapper.inner
         self.loader = loader
         # An item of a range stands for one batch of every process, which draws that batch itself.
-        place = (0, 1) if isinstance(options.loaders[0], range) else readers.place()
-        order = EpochOrder(loader, *place, readers.gather)
+        place = (0, 1) if isinstance(given, range) else readers.place()
+        order = EpochOrder(loader, *place, readers.gather, options.epoch_batches)
         self._order = order
         self._prefetcher = Prefetcher(loader)
         self.length = max(1, round(options.epochs * order.places))
@@ -114,6 +128,8 @@ class SharedEpochs:
 
     @property
     def total_steps(self) -> int:
+        if self._order.places == ENDLESS:
+            return math.ceil(self.length / self.per_step)
         return math.ceil(round(self._epochs * self.epoch_steps, 6))
 
     @property
@@ -157,6 +173,10 @@ class SharedEpochs:
     @property
     def is_over(self) -> bool:
         return self.epoch >= self._epochs or self.epoch * self._order.places >= self.length
+
+    @property
+    def is_last_epoch(self) -> bool:
+        return (self.epoch + 1) * self._order.places >= self.length
 
     @property
     def has_open_step(self) -> bool:
@@ -208,6 +228,8 @@ class SharedEpochs:
         """Records an optimizer step, and returns its number of samples as a weight for this process.
 
         If the program has not declared its accumulation, the most frequent number of batches per step is taken for it."""
+        if self._counts_steps and not self.batches_of_step and self.take():
+            self.load()
         batches = self.batches_of_step
         samples = self._samples
         self.batches_of_step = 0
@@ -216,7 +238,10 @@ class SharedEpochs:
             raise RuntimeError("this participant cannot step: it has given the program no batch. Iterate over peer.batches()")
         self.accumulation.note_step()
         self._sizes[batches] += bool(batches and self._upcoming)
-        if self._sizes[batches] > self._sizes[self.per_step] and not self._is_step_known:
+        if self._has_max_steps and not self._is_step_known:
+            if batches > 1 and self._sizes[batches] > 3 + self._sizes[1]:
+                raise wrong_count("batches in a step", batches, 1, "With max_steps, pass accumulation= too")
+        elif self._sizes[batches] > self._sizes[self.per_step] and not self._is_step_known:
             self.per_step = batches
         self._has_short_step |= 0 < batches < self.per_step and not self._upcoming and not self._is_step_known
         return samples * self._order.ranks / self._readers.place()[1]
@@ -307,6 +332,8 @@ class SharedEpochs:
 
     def take(self) -> bool:
         """Asks the C++ trainer for samples if none are left, without waiting. Returns whether the program has a next batch."""
+        if self.stream and not self.has_epoch_ended and not self.stream.source.is_ready():
+            return False
         while not self._taken and not self.has_epoch_ended and self._receive(*self._calls.take_samples(*self._request())):
             pass
         return bool(self._taken) and not self.is_overtaken
@@ -315,10 +342,21 @@ class SharedEpochs:
         """Waits until the run assigns samples, the epoch ends, or the peer must end, and returns the status.
 
         Call it when `take` has no batch although the epoch has not ended."""
+        if self.stream and not self.stream.source.is_ready():
+            return self.wait_for_shard(self.stream.source.wait)
         taken = self._calls.take_samples(*self._request(), waits=True)
         # The seed is read again, because the peer can have joined another run while it waited.
         self.seed = (status := self._calls.status).seed
         self._receive(*taken)
+        return status
+
+    def wait_for_shard(self, wait: Callable[[bool], None]) -> TrainerStatus:
+        """Calls `wait`, whose argument says that the assigned batches go back to the run meanwhile. Returns the status."""
+        if returns_samples := not self.has_open_step:
+            self._taken.clear()
+        wait(returns_samples)
+        self.seed = (status := self._calls.status).seed
+        self.position = status.inner_steps
         return status
 
     def _request(self) -> tuple[int, int, int]:
@@ -346,7 +384,7 @@ class SharedEpochs:
     @property
     def has_more(self) -> bool:
         """Returns whether the batch from the last `load` will probably be followed by another one without a wait."""
-        return bool(self._taken or self._upcoming)
+        return bool(self._taken or self._upcoming) and (not self.stream or self.stream.source.is_ready())
 
     def load(self) -> Any:
         """Loads and returns the next batch that the run has assigned to this peer. `take` must have returned True."""
@@ -360,11 +398,14 @@ class SharedEpochs:
         self.places_read += self._order.ranks * (len(indices) if self._order.is_of_samples else 1)
         return self._wrapper.wrap(batch)
 
-    def _read(self, plan: list[Any]) -> Any:
+    def _read(self, plan: list[Any], is_spare: bool = False) -> Any:
         before = self.before_first_batch
         self.before_first_batch = lambda: None
         before()
-        return self._prefetcher.load(plan)
+        if self.stream is None:
+            return self._prefetcher.load(plan)
+        source = self.stream.source
+        return on_device(self._given, source.spare() if is_spare else source.load(self.epoch * self._order.places + plan[0]))
 
     def _draw_again(self) -> None:
         """Recomputes the indices of the assigned batches before the first one is loaded.
@@ -387,8 +428,10 @@ class SharedEpochs:
         plan = plan[: self.per_step]
         for number, one in enumerate(plan, 1):
             self.accumulation.note_batch(number == len(plan), self.per_step)
-            yield self._wrapper.wrap(self._read([one]))
+            yield self._wrapper.wrap(self._read([one], is_spare=True))
 
     def close(self) -> None:
         self._prefetcher.close()
+        if self.stream:
+            self.stream.source.close()
         self.accumulation.close()

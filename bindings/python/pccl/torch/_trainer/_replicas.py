@@ -253,9 +253,9 @@ class FirstReplica(_Replica):
                 self._share_tensors(status, may_queue=self._tensors.written is not None)
         return status
 
-    def _take_ready_samples(self, epoch: int, most: int, ahead: int) -> Taken:
+    def _take_ready[V](self, take: Callable[[], V]) -> V:
         try:
-            taken = super()._take_ready_samples(epoch, most, ahead)
+            taken = take()
         except BaseException as error:
             self._give_up(error)
             raise
@@ -338,11 +338,15 @@ class FollowingReplica(_Replica):
 
     def report(self, report: StepReport) -> None:
         """Passes the report on without the step's weight and time, because only those of the first replica count."""
-        super().report(report.without("weight", "update_s"))
+        super().report(report.without("weight", "update_s", "shard", "first_batches"))
 
-    def _take_ready_samples(self, epoch: int, most: int, ahead: int) -> Taken:
+    def _take_ready[V](self, take: Callable[[], V]) -> V:
         self._receive_outcome()
-        taken: Taken = self._island.share_object(None)
+        taken: V = self._island.share_object(None)
+        return taken
+
+    def take_samples(self, epoch: int, most: int, ahead: int, waits: bool = False) -> Taken:
+        taken = super().take_samples(epoch, most, ahead, waits)
         self._status = replace(self._status, inner_steps=taken[2])
         return taken
 

@@ -420,13 +420,21 @@ class Role:
 
         With `waits`, it synchronizes with the run until it has samples, the epoch has ended, or this peer must end."""
         if not waits:
-            return self._take_ready_samples(epoch, most, ahead)
+            return self._take_ready(lambda: self._library.take_samples(epoch, most, ahead))
         taken: list[Taken] = []
         self._without_step(lambda buffers: taken.append(self._library.take_samples(epoch, most, ahead, buffers)))
         return (self._of_first_replica(taken) or [([], [], self.status.inner_steps, 0, 0, 0)])[0]
 
-    def _take_ready_samples(self, epoch: int, most: int, ahead: int) -> Taken:
-        return self._library.take_samples(epoch, most, ahead)
+    def take_shards(self, count: int, key: int, wanted: int) -> list[tuple[int, int]]:
+        """Returns the place and the position of each open shard, after it has opened up to `wanted` of this peer's loans."""
+        return self._take_ready(lambda: self._library.take_shards(count, key, wanted))
+
+    def await_shards(self, count: int, key: int, wanted: int, returns_samples: bool) -> None:
+        self._without_step(lambda buffers: self._library.await_shards(count, key, wanted, returns_samples, buffers))
+
+    def _take_ready(self, take: Callable[[], _Value]) -> _Value:
+        """Makes a call that leaves the parameters alone, and gives all replicas its result."""
+        return take()
 
     def _of_first_replica(self, own: _Value) -> _Value:
         return self._context.island.share_object(own) if self._context.island and self._context.island.replicas > 1 else own

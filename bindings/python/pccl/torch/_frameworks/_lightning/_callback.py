@@ -34,7 +34,7 @@ from . import _pickles as pickles
 from . import _private as private
 from ._averages import SharedAverages
 from ._best import Best
-from ._epochs import Feed, allows_sharing, epochs_of, steps_until_end
+from ._epochs import Feed, allows_sharing, shared_length, steps_until_end
 from ._pace import UpdatePace
 from ._patches import PATCHES
 from ._position import Join
@@ -358,7 +358,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         if any("ModelPruning" in private.kinds_of(one) for one in trainer.callbacks):
             cause = "a run cannot follow ModelPruning, which replaces parameters in the training. Prune before or after `fit`"
             raise refusal(ValueError(cause))
-        self._choose_sharing(private.loaders_of(trainer), trainer.max_steps >= 0, allows_sharing(trainer))
+        self._choose_sharing(private.loaders_of(trainer), _total_steps(trainer) is not None, allows_sharing(trainer))
         per_step = optimizer_steps(trainer)
         total = _total_steps(trainer)
         pace = UpdatePace(self._saved_pace if self._loaded and self._saved_pace else Fraction(per_step))
@@ -376,7 +376,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         if self._autosave_folder:
             pickles.check(trainer, self)
             self._autosave_folder.learn(saving.facts_of_data(loaders))
-        length = {"epochs": epochs_of(trainer, total)} if self._shares_epochs else {"total_steps": total}
+        length = shared_length(trainer, total) if self._shares_epochs else {"total_steps": total}
         peer = self.make_participant(pl_module, optimizer=trainer.optimizers, loader=loaders, **length)
         self.participant = peer
         parts = self._loop_parts

@@ -12,9 +12,9 @@ from fractions import Fraction
 from typing import Any
 
 from ..._base._launcher import ended_epoch_early, of_sharing, refusal
-from ..._loop._data_order import length_of
 from ..._loop._life import Event
 from ..._loop._loop_state import Loop
+from ..._loop._options import length_of_run
 from ..._loop._participant import Participant
 from ..._loop._parts import Best, Parts, Stepping
 from .._patches import Applied
@@ -27,12 +27,11 @@ from ._position import Join
 from ._steps import MID_EPOCH, Follower, optimizer_steps
 
 
-def _obstacle(trainer: Any, is_endless: bool, is_limited: bool) -> str:
+def _obstacle(trainer: Any, is_endless: bool) -> str:
     """Returns the setting of the Trainer with which peers cannot share an epoch and its remedy, or an empty string."""
     varies = any(hasattr(one, "get_accumulate_grad_batches") for one in trainer.callbacks)
     obstacles = {
-        "a run without an end. Set max_epochs": is_endless,
-        "limit_train_batches. Give the sampler that length instead": is_limited,
+        "a run without an end. Set max_steps, or max_epochs if the data have a length": is_endless,
         "reload_dataloaders_every_n_epochs. Give the data set a set_epoch instead": trainer.reload_dataloaders_every_n_epochs,
         "dataloader_iter. Let training_step take a batch": private.passes_iterator(trainer),
         "a changing accumulation. Fix its size": varies,
@@ -42,22 +41,19 @@ def _obstacle(trainer: Any, is_endless: bool, is_limited: bool) -> str:
 
 def allows_sharing(trainer: Any) -> bool:
     """Returns whether the Trainer's settings allow shared epochs. It works before Lightning has counted the batches."""
-    is_limited = isinstance(trainer.limit_train_batches, int) or trainer.limit_train_batches < 1
-    return not _obstacle(trainer, trainer.max_epochs < 0 and trainer.max_steps < 0, is_limited)
+    return not _obstacle(trainer, trainer.max_epochs < 0 and trainer.max_steps < 0)
 
 
-def epochs_of(trainer: Any, total_steps: int | None) -> float:
-    """Returns the length of the run in epochs. Raises for Trainer settings with which peers cannot share an epoch."""
-    loaders = private.loaders_of(trainer)
-    if len(loaders) != 1 or trainer.num_training_batches == math.inf:
-        # Any value will do: `Participant` refuses these loaders, with an error that names the cause.
-        return 1
-    is_limited = trainer.num_training_batches != length_of(loaders[0])
-    if obstacle := _obstacle(trainer, total_steps is None, is_limited):
+def shared_length(trainer: Any, total_steps: int | None) -> dict[str, Any]:
+    """Returns the arguments of `Participant` for the run's length. Raises for settings with which peers cannot share it."""
+    if obstacle := _obstacle(trainer, total_steps is None):
         raise of_sharing(ValueError(f"invalid argument: share_epochs does not work with {obstacle}, or pass share_epochs=False"))
     assert total_steps is not None
-    epochs: float = total_steps / math.ceil(trainer.num_training_batches / trainer.accumulate_grad_batches)
-    return min(epochs, trainer.max_epochs - 1) if any(map(private.adds_epoch, trainer.callbacks)) else epochs
+    batches = None if trainer.num_training_batches == math.inf else int(trainer.num_training_batches)
+    length = {"_epoch_batches": batches} | length_of_run(total_steps, trainer.accumulate_grad_batches, batches)
+    if any(map(private.adds_epoch, trainer.callbacks)):
+        length["epochs"] = min(length["epochs"], trainer.max_epochs - 1)
+    return length
 
 
 def _counts_own_updates(trainer: Any) -> bool:
@@ -181,7 +177,7 @@ class Feed(Follower):
             if self.pace.per_step == optimizer_steps(trainer):
                 join = dataclasses.replace(join, own_step=trainer.global_step // optimizer_steps(trainer))
             self._move_steps(join, epoch)
-            private.move_to(trainer, epoch, batch, epoch * trainer.num_training_batches + batch)
+            private.move_to(trainer, epoch, batch, (epoch and epoch * trainer.num_training_batches) + batch)
             warnings.filterwarnings("ignore", MID_EPOCH)
         self._skips = Skips(self._peer.steps)
         self._global_step = trainer.global_step
@@ -261,7 +257,7 @@ class Feed(Follower):
     def batch(self) -> int:
         """The number of batches that a single machine would have read in this epoch to reach the run's step."""
         steps = self._peer.steps - self._shared.epoch * self._shared.epoch_steps
-        return max(0, min(steps * self._shared.per_step, int(self._trainer.num_training_batches)))
+        return max(0, int(min(steps * self._shared.per_step, self._trainer.num_training_batches)))
 
     def run_epoch(self, trainer: Any, run: Callable[[Any], None], fetcher: Any) -> None:
         self._validated = -1

@@ -276,7 +276,7 @@ def pass_to_last_batch(trainer: Any) -> int:
     progress = trainer.fit_loop.epoch_loop.batch_progress
     size = trainer.accumulate_grad_batches
     ready = progress.current.ready
-    _add_batches(progress, batches := max(0, min(size - ready % size, int(trainer.num_training_batches) - ready) - 1))
+    _add_batches(progress, batches := max(0, int(min(size - ready % size, trainer.num_training_batches - ready)) - 1))
     return batches
 
 

@@ -26,6 +26,7 @@ from ..._base._launcher import lacks_best_model
 from ..._base._unfinished import Unfinished
 from ..._checkpoint._autosaves._neighbours import Neighbours
 from ..._loop._data_order import length_of
+from ..._loop._options import length_of_run
 from ..._loop._saves._framework_saves import warn_of_kept
 from ..._trainer._record import StopCause
 from .._callback import Callback
@@ -93,11 +94,13 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         args = self._arguments(args)
         model = model if trainer is None or isinstance(model, torch.nn.Module) else trainer.model
         epoch_steps = math.ceil((length_of(parts.get("train_dataloader")) or 0) / args.gradient_accumulation_steps)
-        length = {"total_steps": state.max_steps}
+        length: dict[str, Any] = {"total_steps": state.max_steps}
         self._choose_sharing([parts.get("train_dataloader")], args.max_steps > 0, is_possible=trainer is not None)
         if self._shares_epochs:
             private.check_sharing(trainer)
-            length = {"epochs": state.max_steps / max(1, epoch_steps) if args.max_steps > 0 else args.num_train_epochs}
+            of_steps = length_of_run(state.max_steps, args.gradient_accumulation_steps, length_of(parts.get("train_dataloader")))
+            length = of_steps if args.max_steps > 0 else {"epochs": args.num_train_epochs}
+            epoch_steps = epoch_steps or state.max_steps
         peer = self.make_participant(
             model,
             optimizer=parts.get("optimizer"),

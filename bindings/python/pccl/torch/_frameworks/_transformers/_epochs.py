@@ -104,7 +104,7 @@ class Feed(Follower):
     def begin(self, args: Any, state: Any, evaluated_at: int | None) -> bool:
         epoch = self._loop.position.epoch
         first = state.global_step // self._epoch_steps
-        if not self._peer.done and first > max(epoch, math.floor(state.epoch or 0)):
+        if not self._peer.done and not self._shared.stream and first > max(epoch, math.floor(state.epoch or 0)):
             raise ValueError(
                 f"the checkpoint cannot be resumed: its steps had fewer samples, so Transformers would begin in epoch {first} "
                 f"instead of {epoch}, and end early. Use its batch size and its number of processes"

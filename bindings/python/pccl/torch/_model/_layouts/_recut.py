@@ -204,6 +204,12 @@ class Recut:
         waits = attachment is not None
         return self._call("take_samples", lambda library: library.take_samples(epoch, most, ahead, attachment), waits)
 
+    def take_shards(self, count: int, key: int, wanted: int) -> Any:
+        return self._call("take_shards", lambda library: library.take_shards(count, key, wanted), False)
+
+    def await_shards(self, *arguments: Any) -> None:
+        self._call("await_shards", lambda library: library.await_shards(*arguments), True)
+
     def make_equal(self, values: torch.Tensor, averaged: int, patience_s: float, limit: float | None) -> None:
         """Gives all peers the same bytes in `values`, except for the first `averaged` floats, which stay unchanged.
 

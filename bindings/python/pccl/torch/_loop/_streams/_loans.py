@@ -1,0 +1,64 @@
+"""Borrows the shards of a stream from the run (src/train/epochs/shard_ledger.h)."""
+
+from __future__ import annotations
+
+import os
+import zlib
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, NamedTuple
+
+from ...._pccl import StepReport
+from ..._trainer._calls import LoopCalls
+
+
+class Loan(NamedTuple):
+    """A shard that this peer may read."""
+
+    place: int
+    """The number of the pass times the number of shards, plus the index of the shard."""
+    position: int
+    """The number of the shard's samples that the model has already."""
+
+
+class Loans:
+    """The calls with which a peer gets the shards of one stream, and reports its progress in them."""
+
+    def __init__(self, calls: LoopCalls, count: int, key: int = 0) -> None:
+        """`key` identifies the `count` shards. The run refuses a peer with other ones."""
+        self._calls = calls
+        self.count = count
+        self._key = key
+
+    def open(self, wanted: int) -> list[Loan]:
+        """Returns all shards that this peer has begun and not finished. It begins new ones while it has fewer than `wanted`."""
+        return [Loan(*one) for one in self._calls.take_shards(self.count, self._key, wanted)]
+
+    def wait(self, wanted: int, returns_samples: bool) -> None:
+        """Blocks until `open` has news: a further shard, or none is left in this pass. It also returns when the training ends.
+
+        With `returns_samples`, the program has not seen the batches that the run has assigned to it since its last step."""
+        self._calls.await_shards(self.count, self._key, wanted, returns_samples)
+
+    def note(self, place: int, position: int, is_read: bool) -> None:
+        self._calls.report(StepReport(shard=place, shard_position=position, has_read_shard=is_read))
+
+
+def key_of(items: Sequence[Any]) -> int:
+    """Returns a hash of the names among `items`. A path counts without its folder, which can differ between machines."""
+    names = (
+        os.path.basename(one) if isinstance(one, str | os.PathLike) else one if isinstance(one, int) else "" for one in items
+    )
+    return zlib.crc32(ascii(list(names)).encode())
+
+
+def lent_items[T](items: Sequence[T], loans: Loans, wait: Callable[[], None], is_done: Callable[[], bool]) -> Iterator[T]:
+    """Yields each item that the run lends to this peer. An item counts as read when the program asks for the next one.
+
+    `wait` blocks until there can be a further item."""
+    while not is_done():
+        if held := loans.open(1):
+            yield items[held[0].place % loans.count]
+            if not is_done():
+                loans.note(held[0].place, 0, is_read=True)
+        else:
+            wait()

@@ -1,0 +1,63 @@
+"""The callbacks share max_steps and limit_train_batches, and divide a stream."""
+
+import collections
+import os
+
+import pytest
+import torch
+from frameworks import BATCH, WithLightning, WithTransformers, in_processes
+from streams import Plain, Sharded, work
+
+STEPS = 60
+DATA = {
+    "shards": lambda: Sharded.of(16, 50 * BATCH),
+    "plain": lambda: Plain(1000 * BATCH),
+    "rows": lambda: list(Plain(100 * BATCH)),
+}
+
+
+def train(number, kind, folder, settings, data, options, workers=0):
+    settings = settings | {"share_epochs": None}
+    choices = {"steps": STEPS, "schedule": 4 * STEPS, "workers": workers, "after": lambda *_: work(), "options": options}
+    program = kind(folder / str(number), settings, "AutoDiLoCo", iterable=True, **choices)
+    program.data = DATA[data]()
+    program.prepare()
+    return program.train(), [label for batch in program.net.seen for label in batch], program.weights()
+
+
+def check(results, steps, samples):
+    assert all(made == steps and read and weights == results[0][2] for made, read, weights in results)
+    reads = collections.Counter(label for _, read, _ in results for label in read)
+    assert reads.total() == samples
+    return reads
+
+
+@pytest.mark.parametrize(("data", "workers"), [("shards", 0), ("shards", 2), ("plain", 0)])
+@pytest.mark.parametrize(
+    ("kind", "options"), [(WithTransformers, {"gradient_accumulation_steps": 4}), (WithLightning, {"accumulate_grad_batches": 4})]
+)
+def test_stream_is_divided(master, tmp_path, kind, options, data, workers):
+    results = in_processes(2, train, kind, tmp_path, {"master": master, "min_peers": 2}, data, options, workers)
+    assert max(check(results, STEPS, 4 * STEPS * BATCH).values()) == 1
+
+
+@pytest.mark.parametrize(("data", "most_reads"), [("rows", 3), ("shards", 1)])
+def test_limit_of_batches_counts_for_the_run(master, tmp_path, data, most_reads):
+    options = {"max_steps": -1, "max_epochs": 3, "limit_train_batches": 30}
+    results = in_processes(2, train, WithLightning, tmp_path, {"master": master, "min_peers": 2}, data, options)
+    assert set(check(results, 90, 90 * BATCH).values()) == {most_reads}
+
+
+def train_in_island(number, folder, settings, data):
+    machine, rank = divmod(number, 2)
+    os.environ.update(
+        RANK=str(rank), LOCAL_RANK=str(rank), WORLD_SIZE="2", LOCAL_WORLD_SIZE="2", MASTER_ADDR="127.0.0.1", MASTER_PORT="1"
+    )
+    torch.distributed.init_process_group("gloo", f"file://{folder}/store{machine}", rank=rank, world_size=2)
+    return train(machine, WithTransformers, folder, settings, data, {"ddp_backend": "gloo"})
+
+
+@pytest.mark.parametrize("data", ["shards", "plain"])
+def test_processes_of_a_machine_divide_its_batches(master, tmp_path, data):
+    results = in_processes(4, train_in_island, tmp_path, {"master": master, "min_peers": 2}, data)
+    assert max(check(results, STEPS, 2 * STEPS * BATCH).values()) == 1

@@ -1,0 +1,226 @@
+"""Machines share max_steps, and divide a stream."""
+
+import collections
+import itertools
+import threading
+
+import pytest
+import torch
+from pccl import PCCLError
+from pccl.torch import Participant
+from streams import Plain, Sharded, row, work
+from torch.utils.data import DataLoader
+from world import all_at_once, await_newcomer
+
+
+class Program:
+    def __init__(self, dataset=None, after=lambda program: None, loading=None, **settings):
+        self.model = torch.nn.Linear(3, 1)
+        self.optimizer = torch.optim.Adam(self.model.parameters(), 0.01)
+        self.settings = settings | ({"loader": DataLoader(dataset, 4, **(loading or {}))} if dataset is not None else {})
+        self.after = after
+        self.read = []
+
+    def train(self, master, loop=None):
+        with Participant(self.model, optimizer=self.optimizer, master=master, **self.settings) as self.peer:
+            (loop or Program.over_batches)(self)
+        return self
+
+    def step(self, batch):
+        self.model(batch["x"]).square().mean().backward()
+        self.read += batch["labels"].flatten().tolist()
+        work()
+        if "accumulation" not in self.settings or self.peer.ends_step and self.peer.accumulation:
+            self.optimizer.step()
+            self.optimizer.zero_grad()
+            self.peer.step()
+            self.after(self)
+
+    def over_batches(self):
+        for batch in self.peer.batches():
+            self.step(batch)
+
+    def over_files(self):
+        for file in self.peer.shards(range(12)):
+            for number in range(10 * file, 10 * file + 10):
+                if not self.peer.done:
+                    self.step(row(number))
+
+    def next_of_files(self):
+        rows = (row(number) for file in self.peer.shards(range(12)) for number in range(10 * file, 10 * file + 10))
+        for _ in self.peer.batches():
+            self.step(next(rows))
+
+
+def together(master, programs, loop=None):
+    for program in programs:
+        program.settings["min_peers"] = len(programs)
+    all_at_once(*(lambda program=program: program.train(master, loop) for program in programs))
+    assert all(program.read and torch.equal(program.model.weight, programs[0].model.weight) for program in programs)
+    return collections.Counter(number for program in programs for number in program.read)
+
+
+@pytest.mark.parametrize("loading", [{}, {"num_workers": 2, "multiprocessing_context": "fork"}, {"drop_last": True}], ids=str)
+@pytest.mark.parametrize("accumulation", [{}, {"accumulation": 2}], ids=str)
+def test_each_shard_has_one_reader(master, loading, accumulation):
+    steps = 100 // accumulation.get("accumulation", 1)
+    programs = [Program(Sharded.of(16, 26), loading=loading, max_steps=steps, **accumulation) for _ in range(2)]
+    reads = together(master, programs)
+    assert set(reads.values()) == {1} and len(reads) > 390
+    assert {number // 26 for number in programs[0].read}.isdisjoint(number // 26 for number in programs[1].read)
+    assert all(program.peer.steps == steps for program in programs)
+
+
+def test_next_pass_follows_the_whole_first_one(master):
+    reads = together(master, [Program(Sharded.of(8, 24), max_steps=120) for _ in range(3)])
+    assert len(reads) == 192 and set(reads.values()) == {2, 3} and reads.total() == 480
+
+
+@pytest.mark.parametrize("make", [lambda: Plain(400), lambda: Sharded.of(4, 100), lambda: Sharded.of(16, 25, step="Skip")])
+def test_other_streams_are_divided_by_position(master, make):
+    assert together(master, [Program(make(), max_steps=150) for _ in range(2)]) == collections.Counter([*range(400), *range(200)])
+
+
+def test_sites_keep_their_own_streams(master):
+    programs = [Program(Plain(1000, first), max_steps=100, vary_data=False) for first in (0, 5000)]
+    assert together(master, programs).total() == 400
+    assert programs[1].read == list(range(5000, 5000 + len(programs[1].read)))
+
+
+def join_late(master, first, second, loop=None):
+    """Starts `second` after the tenth step of `first`. Returns the error of the second, or None."""
+    has_begun = threading.Event()
+    errors = []
+    before = first.after
+
+    def admit(program):
+        if not has_begun.is_set() and program.peer.steps >= 10:
+            has_begun.set()
+            await_newcomer(master)
+        before(program)
+
+    def follow():
+        assert has_begun.wait(60)
+        try:
+            second.train(master, loop)
+        except (ValueError, PCCLError, InterruptedError) as error:
+            errors.append(error)
+
+    first.after = admit
+    all_at_once(lambda: first.train(master, loop), follow)
+    return next(iter(errors), None)
+
+
+@pytest.mark.parametrize("make", [lambda first: Plain(4000, first), lambda first: Sharded.of(16, 250, first)])
+def test_other_stream_is_refused(master, make):
+    error = join_late(master, Program(make(0), max_steps=600), second := Program(make(1), max_steps=600))
+    assert "its data differ from a member's" in str(error) and not second.read
+
+
+def test_shard_of_a_lost_machine_returns(master):
+    def fail(program):
+        if len(program.read) >= 300:
+            raise InterruptedError
+
+    first, second = Program(Sharded.of(8, 400), max_steps=800), Program(Sharded.of(8, 400), fail, max_steps=800)
+    assert isinstance(join_late(master, first, second), InterruptedError)
+    assert second.read[0] % 400 == 0 and set(first.read + second.read) == set(range(3200))
+    assert len(first.read) == len(set(first.read)) and set(first.read) & set(second.read) < set(second.read)
+
+
+@pytest.mark.parametrize("make", [lambda: Plain(800), lambda: Sharded.of(8, 100)])
+def test_checkpoint_keeps_the_place_in_the_stream(master, tmp_path, make):
+    first = Program(make(), max_steps=60, checkpoint_dir=tmp_path).train(master)
+    second = Program(make(), max_steps=200, checkpoint_dir=tmp_path).train(master)
+    assert len(first.read) == 240 and sorted(first.read + second.read) == list(range(800))
+
+
+@pytest.mark.parametrize(("loop", "most_repeated"), [(Program.over_files, 0), (Program.next_of_files, 2)])
+def test_own_loop_gets_its_own_files(master, loop, most_repeated):
+    reads = together(master, [Program(max_steps=120) for _ in range(3)], loop)
+    assert reads.total() == 120 and len(reads) >= 120 - most_repeated
+
+
+def test_other_files_are_refused(master):
+    def loop(program):
+        for _ in program.peer.shards(program.files):
+            program.step(row(len(program.read) + len(program.files[0])))
+
+    first, second = Program(max_steps=600), Program(max_steps=600)
+    first.files = [f"/a/{number}" for number in range(999)]
+    second.files = [f"/other/{number}" for number in reversed(range(999))]
+    assert "other shards" in str(join_late(master, first, second, loop)) and not second.read
+
+
+def own_order(program):
+    for number, _ in zip(itertools.count(), program.peer.batches()):
+        program.step(row(number))
+
+
+@pytest.mark.parametrize(
+    ("make", "loop"), [(lambda: Program(max_steps=600), own_order), (lambda: Program(Plain(999), total_steps=600), None)]
+)
+def test_late_machine_with_the_same_batches_stops(master, make, loop):
+    assert "the same batches as a member" in str(join_late(master, make(), make(), loop))
+
+
+def test_one_of_two_machines_with_the_same_batches_stops(master):
+    meeting = threading.Barrier(2)
+
+    def loop(program):
+        # Neither machine has inputs yet when the other one joins.
+        while program.peer.status.world_size < 2:
+            program.peer.synchronize()
+        meeting.wait(60)
+        own_order(program)
+
+    def train():
+        try:
+            return str(Program(max_steps=600).train(master, loop).peer.steps)
+        except PCCLError as error:
+            return str(error)
+
+    finished, stopped = sorted(all_at_once(train, train))
+    assert finished == "600" and "the same batches as a member" in stopped
+
+
+@pytest.mark.parametrize(
+    ("settings", "words"),
+    [
+        ({"max_steps": 0}, "max_steps is 0"),
+        ({"max_steps": 5, "total_steps": 5}, "both max_steps and total_steps"),
+        ({"epochs": 1, "loader": DataLoader(Plain(9))}, "without a length has no epochs"),
+        ({"max_steps": 5, "loader": DataLoader(Plain(0))}, "has no batches"),
+    ],
+)
+def test_wrong_length_is_refused(master, settings, words):
+    with pytest.raises((TypeError, ValueError), match=words):
+        Participant(torch.nn.Linear(1, 1), master=master, **settings)
+
+
+def test_shards_need_shared_steps(master):
+    with pytest.raises(TypeError, match="Pass max_steps="):
+        Program(total_steps=5).train(master, Program.over_files)
+
+
+def test_unstated_accumulation_is_refused(master):
+    def loop(program):
+        for number, _ in enumerate(program.peer.batches()):
+            if number % 2:
+                program.step(row(number))
+
+    with pytest.raises(ValueError, match="With max_steps, pass accumulation="):
+        Program(max_steps=100).train(master, loop)
+
+
+@pytest.mark.parametrize("settings", [{"epochs": 3}, {"max_steps": 250}], ids=str)
+def test_break_at_the_last_step_gives_one_model(master, settings):
+    def loop(program):
+        for _ in program.peer.epochs():
+            for batch in program.peer.batches():
+                program.step(batch)
+                if program.peer.steps >= 250:
+                    break
+
+    reads = together(master, [Program(list(Plain(400)), **settings) for _ in range(2)], loop)
+    assert 4 * 240 <= reads.total() <= 4 * 270

@@ -1,0 +1,59 @@
+// One program's progress through the shards that the run has lent to its peer (shard_ledger.h). Pure.
+//
+// Guarantee: the program never opens a shard that its peer has offered to return. A reported position counts only the samples of
+// steps that an average contains.
+#pragma once
+
+#include <map>
+
+#include "train/epochs/shard_ledger.h"
+
+namespace pccl::train {
+
+class ShardShare {
+public:
+    using Loans = ShardLedger::Loans;
+
+    /// Opens further ones of the peer's `loans`, until the program has `wanted` unread shards. Returns all of those.
+    Loans open(const ShardList &list, const Loans &loans, std::uint64_t wanted);
+    /// Records that the program has got `position` samples of a shard, or all of them. They belong to its next step, or to
+    /// `step` if that is given. A shard that the peer no longer has is ignored.
+    void note(std::uint64_t place, std::uint64_t position, bool is_read, std::optional<std::uint64_t> step);
+    void end_step(std::uint64_t number);
+    /// Records whether the program waits for a shard.
+    void set_need(ShardReport::Need need);
+    ShardReport::Need need() const { return need_; }
+    /// Returns whether the program has waited for a whole average, so that others should make its steps.
+    bool is_starved() const { return has_waited_in_vain_; }
+
+    /// `whole_step` is the last step that the model will contain.
+    ShardReport report(const Loans &loans, std::uint64_t whole_step, bool is_scarce);
+    /// Takes the peer's loans after an average, and forgets all others.
+    void follow(const Loans &loans);
+
+private:
+    struct Progress {
+        bool is_open = false;
+        bool is_returning = false;
+        /// The ShardReport's marks for all samples that the program has got, and for those that the model has.
+        std::uint64_t given = 0;
+        std::uint64_t whole = 0;
+        /// Each entry has the number of a later step, and the value of `given` at that step.
+        std::deque<std::pair<std::uint64_t, std::uint64_t>> steps;
+
+        bool is_read() const { return (given & ShardReport::kDone) != 0; }
+        void add_to(std::uint64_t step);
+    };
+
+    ShardList list_;
+    std::map<std::uint64_t, Progress> by_place_;
+    std::uint64_t wanted_open_ = 0;
+    /// The number of shards that the program has finished since the last report, and the recent peak of that number.
+    std::uint64_t finished_ = 0;
+    std::uint64_t usually_finished_ = 0;
+    ShardReport::Need need_ = ShardReport::Need::none;
+    bool has_reported_need_ = false;
+    bool has_waited_in_vain_ = false;
+};
+
+}  // namespace pccl::train

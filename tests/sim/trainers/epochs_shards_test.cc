@@ -1,0 +1,129 @@
+// A run lends the shards of a stream, under faults.
+#include <random>
+
+#include <unistd.h>
+
+#include "sim/trainers/epochs_fleet.h"
+#include "train/epochs/shard_ledger.h"
+
+namespace pccl::sim::epochs {
+namespace {
+
+/// The stream has as many samples as the run has steps, and each step takes one.
+Script stream_of(std::vector<Machine> machines, std::uint64_t shards, std::uint32_t processes = 1) {
+    for (Machine &machine : machines)
+        machine.batch = 1;
+    const auto founders = static_cast<std::uint32_t>(std::ranges::count(machines, Duration{}, &Machine::at));
+    Script script{.machines = std::move(machines), .samples = 960, .epochs = 1, .min_peers = founders, .processes = processes};
+    script.shards = shards;
+    return script;
+}
+
+std::vector<int> reads_of(Fleet &fleet) {
+    std::vector<int> reads(fleet.script.samples);
+    for (std::size_t machine = 0; machine < fleet.script.machines.size(); ++machine) {
+        const Program &program = fleet.of(machine);
+        EXPECT_TRUE(program.is_killed || program.outcome) << program.outcome.what();
+        for (const std::uint64_t sample : program.read)
+            ++reads.at(sample);
+    }
+    return reads;
+}
+
+/// Returns how many samples the model lacks. A step marks its sample in the model.
+std::size_t missing_in(const Program &program) {
+    return static_cast<std::size_t>(
+        std::ranges::count_if(std::span(program.w).first(program.script.samples), [](float mark) { return mark < 1e-4F; }));
+}
+
+TEST(Shards, EachSampleIsReadOnce) {
+    for (const std::uint32_t processes : {1U, 2U}) {
+        for (const std::uint64_t shards : {2U, 16U, 480U}) {
+            SCOPED_TRACE(shards);
+            Fleet fleet(stream_of({{}, {.step = milliseconds(70)}, {}, {.at = seconds(3)}}, shards, processes));
+            fleet.run();
+            EXPECT_EQ(reads_of(fleet), std::vector<int>(960, 1)) << fleet.log;
+            EXPECT_EQ(missing_in(fleet.of(0)), 0U);
+            EXPECT_EQ(fleet.of(0).w, fleet.of(1).w);
+        }
+    }
+}
+
+TEST(Shards, FourMachinesEndSooner) {
+    Fleet fleet(stream_of({{}, {}, {}, {}}, 32));
+    EXPECT_LT(fleet.run(), 960 * 0.04 / 3.5);
+}
+
+TEST(Shards, NewcomerBeginsAFreeShard) {
+    Fleet fleet(stream_of({{.step = usual_step()}, {.at = seconds(5), .step = usual_step()}}, 8));
+    fleet.run();
+    ASSERT_FALSE(fleet.of(1).read.empty());
+    EXPECT_EQ(fleet.of(1).read.front() % 120, 0U);
+    EXPECT_EQ(reads_of(fleet), std::vector<int>(960, 1));
+}
+
+TEST(Shards, LostShardContinuesAtThePositionOfTheModel) {
+    for (const std::size_t killed_at : {1U, 100U, 235U}) {
+        Script script = stream_of({{}, {}, {}}, 4);
+        script.min_peers = 1;
+        Fleet fleet(script);
+        fleet.run([&] { return fleet.of(1).read.size() >= killed_at; }, [&] { fleet.kill(1); });
+        const std::vector<int> reads = reads_of(fleet);
+        const std::vector<std::uint64_t> &lost = fleet.of(1).read;
+        const auto repeated = static_cast<std::size_t>(std::ranges::count(reads, 2));
+        EXPECT_EQ(missing_in(fleet.of(0)), 0U) << fleet.log;
+        EXPECT_EQ(std::ranges::count(reads, 1), 960 - repeated);
+        ASSERT_LE(repeated, killed_at == 235 ? 200 : lost.size());
+        for (const std::uint64_t sample : std::span(lost).last(repeated))
+            EXPECT_EQ(reads[sample], 2) << "other samples than the lost machine's last ones are repeated";
+    }
+}
+
+TEST(Shards, CheckpointKeepsThePositions) {
+    const std::string file = testing::TempDir() + "shards-" + std::to_string(getpid());
+    Script first = stream_of({{}, {}}, 8);
+    first.steps = 500;
+    first.save = file;
+    Script second = stream_of({{}, {}, {}}, 8);
+    second.load = file;
+    std::vector<int> reads(960);
+    for (const Script &script : {first, second}) {
+        Fleet fleet(script);
+        fleet.run();
+        std::ranges::transform(reads, reads_of(fleet), reads.begin(), std::plus());
+    }
+    EXPECT_EQ(reads, std::vector<int>(960, 1));
+    EXPECT_EQ(std::remove(file.c_str()), 0);
+}
+
+TEST(ShardLedger, ShardWithoutAPositionIsLentLast) {
+    using train::ShardReport;
+    train::ShardLedger ledger;
+    ledger.set_slots(2);
+    ShardReport asks{{4, 7}, 1, ShardReport::Need::waits};
+    ledger.follow(std::array<const ShardReport *, 2>{&asks, &asks}, false);
+    asks.wanted = 9;
+    ledger.follow(std::array<const ShardReport *, 2>{nullptr, &asks}, false);
+    EXPECT_EQ(ledger.loans(0), (train::ShardLedger::Loans{{1}, {2}, {3}, {0}}));
+}
+
+TEST(ShardLedger, AnyWordsAreRefusedOrPackAgain) {
+    std::mt19937_64 random(1);  // NOLINT(cert-msc32-c,cert-msc51-cpp): a test is repeatable
+    int valid = 0;
+    for (int trial = 0; trial < 20000; ++trial) {
+        std::vector<std::uint64_t> words(random() % 12);
+        std::ranges::generate(words, [&] { return random() % 4 << (random() % 6 == 0 ? 44 : 0); });
+        const auto ledger = train::ShardLedger::unpack(words, 1);
+        if (!ledger) continue;
+        valid += ledger->loans(0).empty() ? 0 : 1;
+        std::vector<std::uint64_t> packed;
+        ledger->pack(packed, true);
+        const auto again = train::ShardLedger::unpack(packed, 1);
+        ASSERT_TRUE(again);
+        EXPECT_EQ(again->loans(0), ledger->loans(0));
+    }
+    EXPECT_GT(valid, 0);
+}
+
+}  // namespace
+}  // namespace pccl::sim::epochs
