@@ -26,6 +26,7 @@ TEST(Doctor, MentionsAnOpenSslWithoutWideCode) {
     EXPECT_NE(check_cipher({3, 0}, wide).found.find("install the wheel"), std::string::npos);
     EXPECT_EQ(check_cipher({3, 5}, wide).found, "AES-128-GCM of OpenSSL 3.5");
     EXPECT_EQ(check_cipher({3, 0}, "flags : aes avx512bw").found, "AES-128-GCM of OpenSSL 3.0");
+    EXPECT_EQ(check_cipher({3, 0}, "flags : aes avx2 vaes vpclmulqdq").found, "AES-128-GCM of OpenSSL 3.0");
 }
 
 }  // namespace

@@ -140,8 +140,8 @@ Finding check_cipher(std::pair<unsigned, unsigned> openssl, const std::string &c
     if (openssl >= std::pair(3U, 1U) || !has("vaes") || !has("vpclmulqdq") || !has("avx512bw"))
         return {Grade::good, "cipher", "AES-128-GCM of " + name, ""};
     return {Grade::good, "cipher",
-            name + " uses a quarter of the width of this processor's AES instructions. For links above 5 Gbit/s, install the "
-                   "wheel or build with OpenSSL 3.2 or newer",
+            name + " does not use this processor's VAES with AVX-512. If encryption limits a fast network, install the wheel "
+                   "that `make wheel` builds with micromamba, or build with OpenSSL 3.1 or newer",
             ""};
 }
 
