@@ -1,4 +1,4 @@
-"""Runs a program of README.md: a master and three trainers. One joins late and one is killed, and the others finish."""
+"""Runs a program of docs/start/c.md: a master and three trainers. One joins late and one is killed, and the others finish."""
 
 import argparse
 import pathlib
@@ -12,7 +12,8 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "tools/dev"
 from processes import Child, Master  # noqa: E402
 
 LIMIT_S = 120
-STEP = re.compile(r"step (\d+): (\d+) peers, weight (-?[\d.]+)$")
+STEP = re.compile(r"(?:finished at )?step (\d+): (?:(\d+) peers)?(?:, )?(?:weight (-?[\d.]+))?$")
+"""hello.c prints its weight at each step. train.c prints it only at the end, when the peers have the same model."""
 
 
 class Trainer:
@@ -30,7 +31,7 @@ class Trainer:
             match = STEP.match(line.rstrip("\n"))
             if match:
                 with self.news:
-                    self.steps[int(match[1])] = (int(match[2]), match[3])
+                    self.steps[int(match[1])] = (int(match[2] or 0), match[3])
                     self.news.notify_all()
 
     def await_peers(self, peers):
@@ -66,7 +67,9 @@ def run(hello, address, trainers):
         trainer.await_success()
         if max(trainer.steps) != steps:
             raise SystemExit(f"a trainer ended after step {max(trainer.steps)} of {steps}")
-    common = set(survivors[0].steps) & set(survivors[1].steps)
+    common = set.intersection(*({step for step, (_, weight) in trainer.steps.items() if weight} for trainer in survivors))
+    if steps not in common:
+        raise SystemExit("a trainer has not printed its final weight")
     different = [step for step in sorted(common) if survivors[0].steps[step] != survivors[1].steps[step]]
     if different:
         raise SystemExit(f"trainers disagree on step {different[0]}")
