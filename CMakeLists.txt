@@ -1,5 +1,5 @@
 cmake_minimum_required(VERSION 3.25)
-project(pccl VERSION 2.7.0 LANGUAGES C CXX)
+project(pccl VERSION 2.8.0 LANGUAGES C CXX)
 
 option(PCCL_BUILD_TOOLS "Build pccl-master, pccl-perf and the examples" ON)
 set(PCCL_BUILD_TESTS AUTO CACHE STRING "Build the tests: ON, OFF, or AUTO where this is the top project and GoogleTest is found")

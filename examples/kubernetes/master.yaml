@@ -23,7 +23,7 @@ spec:
       securityContext: {runAsNonRoot: true, runAsUser: 1000, fsGroup: 1000, fsGroupChangePolicy: OnRootMismatch}
       containers:
         - name: master
-          image: registry.example/pccl:2.7.0
+          image: registry.example/pccl:2.8.0
           command: [pccl-master, --advertise, pccl-master, --journal, /run-state/journal, --token-file, /run-state/token, --http, "127.0.0.1:48180"]
           ports: [{name: peers, containerPort: 48148}]
           readinessProbe:

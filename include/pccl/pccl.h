@@ -38,7 +38,7 @@
 #define PCCL_NULLABLE
 
 #define PCCL_VERSION_MAJOR 2
-#define PCCL_VERSION_MINOR 7
+#define PCCL_VERSION_MINOR 8
 #define PCCL_VERSION_PATCH 0
 
 #ifdef __cplusplus

@@ -205,7 +205,7 @@ TEST(Errors, TheLastFailureBelongsToItsThreadAndOutlivesSuccess) {
     std::thread([] { EXPECT_STREQ(pcclGetLastError(), ""); }).join();
     int version = 0;
     EXPECT_EQ(pcclGetVersion(&version), pcclSuccess);
-    EXPECT_EQ(version, 20700);
+    EXPECT_EQ(version, 20800);
     EXPECT_EQ(pcclGetLastError(), words);
 }
 
