@@ -218,7 +218,7 @@ demo-experts: deps python ## train a decentralized diffusion model with five pee
 	$(CONFIGURE_AND_COMPILE) pccl-python
 	PYTHONPATH=$(BUILD)/python $(BUILD)/venv/bin/python examples/experts/demo_experts.py --out $(BUILD)/demo-experts $(DEMO)
 
-experiments: deps python ## train with every method under many conditions, and write tables and plots to docs/internals; about two hours, as root; EXPERIMENTS="--only language" for a part
+experiments: deps python ## train with every method under many conditions, and write tables and plots to docs/results; about two hours, as root; EXPERIMENTS="--only language" for a part
 	@cmake/install-debian-packages.sh cmake/debian-packages-experiments.txt
 	@$(MAKE) --no-print-directory build
 	$(BUILD)/venv/bin/python examples/diloco/experiments.py --build $(BUILD) --again $(EXPERIMENTS)

@@ -6,7 +6,7 @@
   bench.py --list               lists the regimes
   bench.py --only latency,wan   runs these regimes only
   bench.py --against OLD/build  compares with another build, in turns (sizes, large, wan, wan-fast)
-  bench.py --full --gloo --write-docs        replaces the tables and plots of docs/internals/performance.md
+  bench.py --full --gloo --write-docs        replaces the tables and plots of docs/results/performance.md
   bench.py --from build/bench.json --write-docs  as above, with results saved by one or several runs
 
 The contestants take turns (A B C, C B A, ...), so that other load on the machine affects all of them equally. The result is the median of
@@ -34,7 +34,7 @@ from contestants import Failed, all_contestants  # noqa: E402
 from measuring import Context, progress  # noqa: E402
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
-DOCUMENT = ROOT / "docs" / "internals" / "performance.md"
+DOCUMENT = ROOT / "docs" / "results" / "performance.md"
 
 
 def machine():
@@ -113,7 +113,7 @@ def parse():
     words("--ranks", type=lambda text: [int(word) for word in text.split(",")], help="numbers of ranks, for example 2,4,8")
     words("--json", type=pathlib.Path)
     words("--from", type=pathlib.Path, nargs="+", dest="saved", metavar="JSON", help="print saved results without a measurement")
-    words("--write-docs", action="store_true", help="replace the tables and plots of docs/internals/performance.md")
+    words("--write-docs", action="store_true", help="replace the tables and plots of docs/results/performance.md")
     args = parser.parse_args()
     args.build = args.build.resolve()
     args.rounds = args.rounds or 3

@@ -1,4 +1,4 @@
-"""Draws the plots of docs/internals/performance.md."""
+"""Draws the plots of docs/results/performance.md."""
 
 import math
 import pathlib

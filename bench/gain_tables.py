@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes the gains in docs/training/gain.json, which gain.py --results fills, to experiments.md."""
+"""Writes the gains in docs/results/gain.json, which gain.py --results fills, to training.md."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from gain import ALONE, PARALLEL, Losses, Run
 from measured import fill
 from measured import table as as_table
 
-DOCS = pathlib.Path(__file__).resolve().parents[1] / "docs/training"
+DOCS = pathlib.Path(__file__).resolve().parents[1] / "docs/results"
 SEEDS = range(3)
 Column = tuple[str, int, int, int, str]  # task, peers, steps, sync_every, trouble
 
@@ -67,7 +67,7 @@ def table(columns: dict[str, Column], path: pathlib.Path) -> str:
 
 def main() -> None:
     tables = {"gain": table(TASKS, DOCS / "gain.json"), "conditions": table(CONDITIONS, DOCS / "gain.json")}
-    fill(DOCS.parent / "internals/experiments.md", tables)
+    fill(DOCS / "training.md", tables)
 
 
 if __name__ == "__main__":

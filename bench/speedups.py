@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Measures the README's program with several scripts, beside torchft and DDP, and writes the chart and the table of results.md.
+"""Measures the README's program with several scripts, beside torchft and DDP, and writes the chart and the table of training.md.
 
     PYTHONPATH=build/python build/venv/bin/python bench/speedups.py fleets baselines docs
 
 `fleets` needs root and an idle machine, `baselines` trains without PCCL and needs root, and `docs` writes.
-Results in docs/training/speedups.json are not measured again: delete their lines first.
+Results in docs/results/speedups.json are not measured again: delete their lines first.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ import measured
 from fleet_rivals import RIVALS
 from fleet_script import script_of
 
-DOCS = pathlib.Path(__file__).resolve().parents[1] / "docs/training"
+DOCS = pathlib.Path(__file__).resolve().parents[1] / "docs/results"
 LARGE = "--epochs 1 --accumulation 8"
 AUTOENCODER = f"autoencoder {LARGE} --steps 200 --batch 256 --rate 0.012 --pace-s 0.8"
 LAST = f"larger-gpt {LARGE} --steps 160 --batch 16 --pace-s 2"
@@ -136,8 +136,8 @@ def chart(known: measured.Store) -> str:
 
 def write_docs() -> None:
     known = measured.Store(DOCS / "speedups.json")
-    measured.fill(DOCS / "results.md", {"speedups": table(known)})
-    measured.fill(DOCS.parent / "internals/experiments.md", {"rivals": table_of_settings(known)})
+    measured.fill(DOCS / "training.md", {"speedups": table(known)})
+    measured.fill(DOCS / "training.md", {"rivals": table_of_settings(known)})
     (DOCS / "speedups.svg").write_text(chart(known))
 
 

@@ -1,4 +1,4 @@
-"""Writes results as text, as Markdown, and between the markers of docs/internals/performance.md. bench.py collects a result."""
+"""Writes results as text, as Markdown, and between the markers of docs/results/performance.md. bench.py collects a result."""
 
 import json
 import re

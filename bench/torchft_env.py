@@ -1,4 +1,4 @@
-"""The environment of the benchmarks that include torchft, which has no build for the project's Python."""
+"""The environment of the benchmarks that include torchft, whose measured release 0.2.0 has no build for the project's Python."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import sys
 
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 PYTHON = "3.13"
-"""The newest version of Python for which torchft has a build."""
+"""The newest version of Python for which torchft 0.2.0 has a build."""
 
 
 def _base_python() -> str:

@@ -11,6 +11,8 @@ import shutil
 import subprocess
 import sys
 
+import wire_messages
+
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 PROGRAMS = {
     "pccl-master": "the master of a run",
@@ -75,6 +77,7 @@ def main():
     shutil.copy(ROOT / "docs/conf.py", source / "conf.py")
     outside_links_as_code(source)
     write_commands(options.build, source / "reference/commands.md")
+    (source / "internals/messages.md").write_text(wire_messages.page(ROOT))
     command = [sys.executable, "-m", "sphinx", "--fail-on-warning", "--keep-going", "-q", "-c", ROOT / "docs", "-b", "html", source, site]
     status = subprocess.run(command, check=False).returncode
     if status == 0:

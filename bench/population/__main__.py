@@ -1,6 +1,6 @@
 """Compares "auto" with one machine, the plain average and data-parallel training, on 202 drawn runs.
 
-It writes the losses to docs/internals/population.json, and the table and the chart of experiments.md. It repeats no run that the
+It writes the losses to docs/results/population.json, and the table and the chart of training.md. It repeats no run that the
 file has. Needs JAX and Matplotlib, and PyTorch for the real peers:
 
     PYTHONPATH=build/python:bench build/venv/bin/python -m population
@@ -28,7 +28,7 @@ WAYS: dict[str, Callable[[runs.Run, float, int], float]] = {
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--docs", type=pathlib.Path, default=pathlib.Path(__file__).parents[2] / "docs/internals")
+    parser.add_argument("--docs", type=pathlib.Path, default=pathlib.Path(__file__).parents[2] / "docs/results")
     docs = parser.parse_args().docs
     file, drawn = docs / "population.json", [runs.draw(number) for number in range(runs.RUNS)]
     stored = json.loads(file.read_text()) if file.exists() else {}

@@ -1,4 +1,4 @@
-"""A copy of the library's rule (docs/internals/auto-rules.md). test_rare_updates.py compares the two."""
+"""A copy of the library's rule (docs/internals/auto-diloco.md). test_rare_updates.py compares the two."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The table and the chart of the population in experiments.md."""
+"""The table and the chart of the population in training.md."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def store(rows: dict[str, Any], file: pathlib.Path) -> None:
 
 
 def write_shared(corner: str, columns: dict[str, dict[str, str]], docs: pathlib.Path) -> None:
-    measured.fill(docs / "experiments.md", {"shared": by_columns(corner, columns)})
+    measured.fill(docs / "training.md", {"shared": by_columns(corner, columns)})
 
 
 def chart(groups: dict[str, list[Result]], path: pathlib.Path) -> None:
@@ -97,5 +97,5 @@ def write(results: list[Result], docs: pathlib.Path) -> None:
 - The worst of all runs: {min(results, key=Result.gain)}.
 - Real peers repeat {len(apart)} of the runs kept out. Their gains differ from the simulated ones by at most {max(apart):.2f}.
 """
-    measured.fill(docs / "experiments.md", {"population": text})
+    measured.fill(docs / "training.md", {"population": text})
     chart(groups, docs / "training-population.svg")

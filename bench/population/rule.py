@@ -1,4 +1,4 @@
-"""The outer steps of a run: simulated by a copy of the library's rule (docs/internals/auto-rules.md), or made by real peers."""
+"""The outer steps of a run: simulated by a copy of the library's rule (docs/internals/auto-diloco.md), or made by real peers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A copy of the library's rule for `scale_lr` (docs/internals/auto-rules.md), for whole rounds and a fleet that stays."""
+"""A copy of the library's rule for `scale_lr` (docs/internals/auto-diloco.md), for whole rounds and a fleet that stays."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Compares shared epochs with and without `scale_lr` on the runs that are kept out, at three learning rates.
 
-It writes the losses to docs/internals/population-shared.json, and the table of experiments.md. It repeats no run of that file:
+It writes the losses to docs/results/population-shared.json, and the table of training.md. It repeats no run of that file:
 
     PYTHONPATH=bench build/venv/bin/python -m population.shared
 """
@@ -102,7 +102,7 @@ def column(rows: list[dict[str, Any]], times: str) -> dict[str, str]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--docs", type=pathlib.Path, default=pathlib.Path(__file__).parents[2] / "docs/internals")
+    parser.add_argument("--docs", type=pathlib.Path, default=pathlib.Path(__file__).parents[2] / "docs/results")
     docs = parser.parse_args().docs
     file = docs / "population-shared.json"
     stored = json.loads(file.read_text(encoding="utf-8")) if file.exists() else {}

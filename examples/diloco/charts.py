@@ -1,4 +1,4 @@
-"""Draws the plots of docs/internals/experiments.md from the measurements of experiments.py."""
+"""Draws the plots of docs/results/training.md from the measurements of experiments.py."""
 
 from __future__ import annotations
 
@@ -88,8 +88,8 @@ def _of_gossip(runs: Any) -> Iterator[tuple[str, str]]:
 
 
 def write(runs: list[Any], docs: pathlib.Path) -> None:
-    """`runs` have the form of docs/internals/training.json. The table of goodput is read from the page."""
-    known, page = figures.Runs(runs), docs / "experiments.md"
+    """`runs` have the form of docs/results/training.json. The table of goodput is read from the page."""
+    known, page = figures.Runs(runs), docs / "training.md"
     drawn = dict([*_of_methods(known), *_of_gossip(known)])
     if page.exists() and (table := re.search(r"^\| fault \| most possible.*?\n\n", page.read_text(), re.DOTALL | re.MULTILINE)):
         drawn["goodput"] = goodput([line.strip("| ").split(" | ") for line in table[0].splitlines() if line.startswith("| ")])

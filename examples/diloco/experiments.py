@@ -2,7 +2,7 @@
 """Trains with every method under many conditions, and writes the results into docs/: tables, plots, and the numbers as JSON.
 
 The runs use real processes on Fashion-MNIST: a pccl-master and 4 or 8 `diloco`; language.py has those with a language model.
-The measurements are stored in docs/internals/training.json.
+The measurements are stored in docs/results/training.json.
 Runs in that file are not repeated (--again discards those of the chosen groups). Timed runs use emulated paths (tests/netlab) and need root.
 Needs only Python's standard library.
 """
@@ -361,7 +361,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
     parser.add_argument("--build", type=pathlib.Path, default=ROOT / "build", help="build directory (default: %(default)s)")
     parser.add_argument("--data", default="/usr/share/datasets/fashion-mnist", help="folder with Fashion-MNIST (default: %(default)s)")
-    parser.add_argument("--docs", type=pathlib.Path, default=ROOT / "docs" / "internals", help="folder for the results (default: %(default)s)")
+    parser.add_argument("--docs", type=pathlib.Path, default=ROOT / "docs" / "results", help="folder for the results (default: %(default)s)")
     parser.add_argument("--jobs", type=int, default=2, help="runs at the same time (default: %(default)s)")
     parser.add_argument("--only", nargs="+", choices=GROUPS, default=list(GROUPS), help="run only these groups (default: all)")
     parser.add_argument("--seeds", type=int, default=len(SEEDS), help="number of seeds (default: %(default)s)")

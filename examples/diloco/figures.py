@@ -1,4 +1,4 @@
-"""Tables and mean curves of the measurements of experiments.py. Tables are written to docs/internals/experiments.md."""
+"""Tables and mean curves of the measurements of experiments.py. Tables are written to docs/results/training.md."""
 
 import itertools
 import pathlib
@@ -413,7 +413,7 @@ def gossip_curves(runs, values, **conditions):
     return out
 
 
-LEGEND = """All tables of experiments.md, which describes the model and the data. `make experiments` writes this file.
+LEGEND = """The tables of `make experiments`, which writes this file. training.md describes the model and the data.
 Numbers without a unit are test accuracies in percent. Unless a table says otherwise, it has four peers.
 Only the table auto has that outer optimizer. The others have the outer settings of the methods' papers.
 
@@ -435,9 +435,9 @@ TABLES = {"auto": (auto,), "methods": (methods,), "rounds": (rounds,), "stabilit
 
 
 def write(runs, graphs, docs):
-    """`runs` and `graphs` have the form of docs/internals/training.json."""
+    """`runs` and `graphs` have the form of docs/results/training.json."""
     known = Runs(runs)
-    page = docs / "experiments.md"
+    page = docs / "training.md"
     if not page.exists():
         return
     tables = {}

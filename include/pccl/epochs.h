@@ -57,7 +57,8 @@ PCCL_EXPORT pcclResult_t pcclTrainerScaleLearningRate(pcclTrainer_t *trainer);
  * which changes only between steps. The program must divide each loss by that number, and must make its step after that many
  * batches, or when pcclTrainerPeekSamples has no more. A lone peer gets `batches`. Does not communicate.
  *
- * A program that clips must use an estimate of the whole step's norm (docs/internals/auto-rules.md), or rare samples lose weight.
+ * A program that clips must use an estimate of the whole step's norm (docs/internals/auto-diloco.md), or rare samples lose
+ * weight.
  *
  * @param[in] batches  The small batches of a step on one machine, from 1 to 65535.
  * @retval pcclInvalidUsage  The call is not between pcclTrainerScaleLearningRate and pcclTrainerJoin, or is the second one. */

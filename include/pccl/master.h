@@ -105,7 +105,7 @@ typedef enum pcclStatusPart_t {
     pcclStatusMetrics = 3  /**< metrics in the text format of Prometheus */
 } pcclStatusPart_t;
 
-/** Gives the status of the run as text. docs/reference/status.md has the fields. Can take two seconds if the master is busy.
+/** Gives the status of the run as text. docs/reference/metrics.md has the fields. Can take two seconds if the master is busy.
  * Any thread; the master's thread is not delayed.
  *
  * @param[in] after    pcclStatusEvents: only events with a larger `number`. Otherwise ignored.

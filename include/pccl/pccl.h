@@ -211,7 +211,7 @@ typedef struct pcclReduceOperandDescriptor_t {
     pcclDistributionHint_t distribution_hint; /**< ignored */
 } pcclReduceOperandDescriptor_t;
 
-/** Quantization on the wire. Zeroed: none. The operand must be a floating-point type. docs/training/quantization.md lists the
+/** Quantization on the wire. Zeroed: none. The operand must be a floating-point type. docs/training/methods.md lists the
  * errors. */
 typedef struct pcclQuantizationOptions_t {
     /** pcclUint8, pcclInt8, pcclUint16, pcclInt16, pcclUint4 or pcclUint2; with pcclQuantBlockScale pcclInt8, pcclInt4,
@@ -647,7 +647,7 @@ PCCL_EXPORT pcclResult_t pcclAllReduceWithOptions(const void *sendbuff, void *re
  *
  * @retval pcclInvalidArgument  `communicator` is NULL.
  *
- * Source: Seide et al. 2014; docs/training/quantization.md for partial sums that are rounded at each hop. */
+ * Source: Seide et al. 2014; docs/results/performance.md for partial sums that are rounded at each hop. */
 PCCL_EXPORT pcclResult_t pcclDropErrorFeedback(const pcclComm_t *communicator, uint64_t tag);
 
 /** As pcclAllReduceAsync, with options.

@@ -86,7 +86,7 @@ typedef enum pcclOuterOptimizer_t {
      * p -= g + c v. It begins with c = 0, and raises c while the averages point along v. A contribution that is far larger than
      * the others is clipped. `outer_learning_rate`, `outer_momentum`, `mixing`, `error_decay`, the penalty and `clip_momentum`
      * have no effect. The parts of an island choose their steps separately, so a tensor that belongs to several parts drifts
-     * apart. docs/internals/auto-rules.md has the rule. */
+     * apart. docs/internals/auto-diloco.md has the rule. */
     pcclOuterAuto = 3,
     /** The default. It is pcclOuterAuto, unless you set one of the fields that pcclOuterAuto does not use. Then it is the
      * optimizer of the method's paper: pcclOuterNesterov; asynchronous, eager and sparse: pcclOuterSgd; CO2: pcclOuterHeavyBall.

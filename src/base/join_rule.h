@@ -1,4 +1,4 @@
-// Decides every join and rejoin of a trainer: the table of docs/reference/lineage.md. Pure.
+// Decides every join and rejoin of a trainer: the table of docs/reference/resuming.md. Pure.
 //
 // The joining peer decides before it fetches any state, and the master decides again at the synchronization.
 //

@@ -1,6 +1,6 @@
 // The status of the run as text: JSON for programs and the status page, and metrics for Prometheus.
 //
-// docs/reference/status.md has the fields; fields are added, and not renamed or removed. Text of peers is data: invalid UTF-8
+// docs/reference/metrics.md has the fields; fields are added, and not renamed or removed. Text of peers is data: invalid UTF-8
 // is replaced, and readers must not treat it as markup.
 #pragma once
 

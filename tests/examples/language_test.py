@@ -43,10 +43,10 @@ def main():
         for variant in VARIANTS:
             spec = language.run(variant, "adamw", 1, peers=2, **SMALL)
             runs.append({"run": spec, "result": language.one_run(spec, build, folder / "text", folder / "logs")})
-        (folder / "experiments.md").write_text("<!-- measured: language -->\n<!-- end -->\n")
+        (folder / "training.md").write_text("<!-- measured: language -->\n<!-- end -->\n")
         figures.write(runs, [], folder)
         charts.write(runs, folder)
-        page, chart = (folder / "experiments.md").read_text(), (folder / "training-language.svg").read_text()
+        page, chart = (folder / "training.md").read_text(), (folder / "training-language.svg").read_text()
     by_method = {run["run"]["options"]["method"]: run["result"] for run in runs}
     for method, result in by_method.items():
         expect([point[0] for point in result["curve"]] == [2, 4], f"{method} did not report every round: {result}")

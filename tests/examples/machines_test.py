@@ -41,7 +41,7 @@ with pccl.torch.Island() as island:
 
 def documented(page, first, last=None):
     """The lines of a command in the documentation, from the one with `first` to the one with `last`."""
-    text = (ROOT / "docs/start" / page).read_text()
+    text = (ROOT / "docs" / page).read_text()
     return re.search(rf"^    [^\n]*{re.escape(first)}.*?{re.escape(last) if last else '$'}", text, re.MULTILINE | re.DOTALL)[0]
 
 
@@ -107,7 +107,7 @@ def over_ssh(machines):
     ssh.write_text(f'#!/bin/sh\nexec /usr/bin/ssh -i {folder}/user -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o LogLevel=ERROR '
                    '-o ConnectionAttempts=20 "$@"\n')
     ssh.chmod(0o755)
-    command = replaced(documented("cluster.md", "for host in", "done"), {"host1 host2 host3": " ".join(hosts), "pccl://...": join, "train.py 5 checkpoints": trainer,
+    command = replaced(documented("start/machines.md", "for host in", "done"), {"host1 host2 host3": " ".join(hosts), "pccl://...": join, "train.py 5 checkpoints": trainer,
                                                                        ". ~/pccl-venv/bin/activate; cd ~/pccl/examples/tutorial": "", "train.log": f"{folder}/'$host'.log"})
     machines.lab.run(0, ["bash", "-ec", command], env=machines.environment | {"PATH": f"{ssh.parent}:{machines.environment['PATH']}"})
     machines.lose_one(len(hosts), lambda: processes([trainer])[0])
@@ -119,7 +119,7 @@ def over_ssh(machines):
 def with_torchrun(machines):
     trainer = machines.folder / "island.py"
     trainer.write_text(ISLAND)
-    command = replaced(documented("fleet.md", "pccl-run torchrun"), {"per-node 8": "per-node 2", "train.py 5 checkpoints": trainer})
+    command = replaced(documented("operate/schedulers.md", "pccl-run torchrun"), {"per-node 8": "per-node 2", "train.py 5 checkpoints": trainer})
     for host in (1, 2):
         machines.shell(host, command, PCCL_MASTER=machines.token.read_text().strip())
     machines.lose_one(4, lambda: processes(["-u", trainer])[0])

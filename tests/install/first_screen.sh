@@ -29,8 +29,7 @@ typed() {
 }
 cd ~
 END
-    # The lines with scp and ssh need a second machine.
-    sed -n '/^## Install/,/^## Run/{ /^    s[cs][ph] /d; s/ URL / origin /; s/^    //p; }' "$machine/root/origin/README.md" |
+    sed -n '/^## Install/,/^## Run/{ s/ URL / origin /; s/^    //p; }' "$machine/root/origin/README.md" |
         while read -r command; do printf 'typed %q\n' "$command"; done
     # shellcheck disable=SC2016 # the machine expands it
     echo 'typed "python tests/readme/train_with_torch.py $(command -v pccl-master)"'

@@ -1,4 +1,4 @@
-"""Upgrades a run from one release to another, as docs/start/migration.md describes it: train to a checkpoint, and continue from it with the other
+"""Upgrades a run from one release to another, as docs/reference/upgrade.md describes it: train to a checkpoint, and continue from it with the other
 release and the same journal. A peer of one release must join the master of the other, or fail with the version of the protocol.
 
     upgrade_test.py OLD [--build NEW]     both are build or installation folders with bin/ and lib/

@@ -18,7 +18,12 @@ import lab  # noqa: E402
 from processes import Child, until  # noqa: E402
 
 BUILD, EXAMPLES = pathlib.Path(sys.argv[1]).resolve(), ROOT / "examples/tutorial"
-PAGES, STEP_S = ("README.md", "docs/start/cluster.md", "docs/start/spot.md"), (0.02, 0.02, 0.03)
+PAGES, STEP_S = ("README.md", "docs/start/machines.md"), (0.02, 0.02, 0.03)
+COMMANDS = (
+    (PAGES[0], r"PCCL_MASTER=.*train\.py"),
+    (PAGES[1], r"PCCL_MASTER=.*train\.py"),
+    (PAGES[1], r"PCCL_MASTER=.*--notice.*train\.py"),
+)
 EPOCHS, LIMIT_S = 2, 150
 STRETCH = """
 import time
@@ -51,12 +56,12 @@ def fleet(folder, count=3):
         join = until(lambda: network.join_file.exists() and network.join_file.read_text().strip(), LIMIT_S)
         environment = {"PATH": f"{pathlib.Path(sys.executable).parent}:{BUILD}/bin:{os.environ['PATH']}", "PCCL_MASTER_FILE": ""}
         peers = []
-        for host, page, step_s in zip(range(1, count + 1), PAGES, STEP_S, strict=False):
+        for host, (page, start), step_s in zip(range(1, count + 1), COMMANDS, STEP_S, strict=False):
             network.limit_access(host, 10_000_000)
             (home := folder / str(host)).mkdir(exist_ok=True)
             (home / "train.py").write_text((EXAMPLES / "train.py").read_text())
             (home / "task.py").write_text((EXAMPLES / "task.py").read_text() + STRETCH.format(step_s))
-            command = typed(page, r"PCCL_MASTER=.*train\.py").replace("pccl://...", join).replace("--notice aws", "")
+            command = typed(page, start).replace("pccl://...", join).replace("--notice aws", "")
             command = re.sub(r"\S*train\.py \d+ \S+$", f"train.py {EPOCHS} checkpoints", command)
             peers.append(Child(["bash", "-c", command], lab=network, host=host, cwd=home, env=environment))
             time.sleep(2)

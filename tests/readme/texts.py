@@ -3,6 +3,7 @@
 import os
 import pathlib
 import re
+import runpy
 import sys
 import textwrap
 
@@ -12,8 +13,7 @@ FENCE = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)|<img[^>]* src=\"([^\"]+)\"")
 EXCERPT = re.compile(r"<!-- excerpt of (\S+) -->\n+```\w+\n(.*?)```", re.DOTALL)
 MARK = re.compile(r"\[(/?)readme\]")
-MESSAGE = re.compile(r"^#### (\d+) (\w+)\n(.*?)(?=^#|\Z)", re.MULTILINE | re.DOTALL)
-VISIT = re.compile(r"void visit\(V &v?, (\w+) &m?\) \{(.*?)\}", re.DOTALL)
+MESSAGE = re.compile(r"^#### (\d+) (\w+)$", re.MULTILINE)
 
 
 def anchor(heading):
@@ -117,22 +117,16 @@ def make_targets(root):
 
 
 def messages(root):
-    """Each message has its number and its fields, in order."""
+    """Each message has its number, and the generated page finds all of its fields."""
+    runpy.run_path(str(root / "docs/wire_messages.py"))["page"](root)
     header = (root / "src/wire/to_master.h").read_text() + (root / "src/wire/to_peer.h").read_text()
-    structs = header + (root / "src/wire/tags.h").read_text() + (root / "src/wire/paths.h").read_text()
-    fields = {name: re.findall(r"\bm(?:\.(\w+))+", body) for name, body in VISIT.findall(structs)}
     document = (root / "docs/internals/protocol.md").read_text()
     first, second = document.split("### Peer to master", 1)[1].split("### Master to peer", 1)
     for variant, part in (("ToMaster", first), ("ToPeer", second.split("\n## ", 1)[0])):
         listed = re.search(rf"using {variant} =\s+std::variant<(.*?)>;", header, re.DOTALL)[1]
         names = re.findall(r"\w+", listed)
-        described = [(number, name, body) for number, name, body in MESSAGE.findall(part)]
-        if [(int(number), name) for number, name, _ in described] != list(enumerate(names)):
+        if [(int(number), name) for number, name in MESSAGE.findall(part)] != list(enumerate(names)):
             yield f"docs/internals/protocol.md: the messages of {variant} are {', '.join(f'{i} {n}' for i, n in enumerate(names))}"
-        for _, name, body in described:
-            table = [field for field in re.findall(r"^\| (\w+) \|", body, re.MULTILINE) if field != "field"]
-            if table != fields.get(name):
-                yield f"docs/internals/protocol.md: the fields of {name} are {fields.get(name)}, not {table}"
 
 
 def frames(root):

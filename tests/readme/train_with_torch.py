@@ -1,4 +1,4 @@
-"""Does what docs/training/choose.md tells a user to do with examples/hello/auto.py: train_with_torch.py MASTER-PROGRAM.
+"""Runs examples/hello/auto.py, which docs/training/methods.md names: train_with_torch.py MASTER-PROGRAM.
 
 Two peers train, one is killed, and a newcomer joins. All must print the same weight at each evaluation.
 """

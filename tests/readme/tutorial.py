@@ -1,4 +1,4 @@
-"""Follows docs/start/python.md and docs/start/spot.md with the programs of examples/tutorial: tutorial.py BUILD."""
+"""Follows docs/start/python.md and docs/start/machines.md with the programs of examples/tutorial: tutorial.py BUILD."""
 
 import contextlib
 import glob

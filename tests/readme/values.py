@@ -68,9 +68,6 @@ def limits(root):
 def version(root):
     number = re.search(r"\bkVersion = (\d+);", (root / "src/wire/version.h").read_text())[1]
     page = (root / "docs/internals/protocol.md").read_text()
-    fields = re.findall(r"^\| version \| u16 \| (\d+) \|$", page, re.MULTILINE)
-    if fields != [number, number]:
-        yield f"protocol.md: Hello and Welcome carry version {number}, not {fields}"
     if f"version of the protocol, {number}." not in page:
         yield f"protocol.md: 'Versions' does not say that the version of the protocol is {number}"
 
@@ -85,13 +82,13 @@ def lanes(root):
     steps = re.findall(r"milliseconds\((\d+)\)\) return (\d+);", body)
     last = re.findall(r"^\s*return (\d+);", body, re.MULTILINE)[-1]
     table = "".join(f"| below {ms} ms | {count} |\n" for ms, count in steps) + f"| {steps[-1][0]} ms and more | {last} |\n"
-    if table not in (root / "docs/internals/data-path.md").read_text():
-        yield f"data-path.md: the table of lanes is not\n{table}"
+    if table not in (root / "docs/internals/protocol.md").read_text():
+        yield f"protocol.md: the table of lanes is not\n{table}"
     words = ", ".join(f"{count} below {ms} ms" for ms, count in steps) + f", {last} from {steps[-1][0]} ms on"
     if words not in (root / "docs/internals/protocol.md").read_text():
         yield f"protocol.md: the lanes of OpenLink are not '{words}'"
     counts = ", ".join([count for _, count in steps]) + f" or {last}"
-    for page in ("docs/operate/network.md", "docs/internals/data-path.md"):
+    for page in ("docs/operate/network.md", "docs/internals/protocol.md"):
         if counts not in (root / page).read_text():
             yield f"{page}: a link has {counts} lanes"
 

@@ -1,4 +1,4 @@
-# Opens the stored files of every release with this build: docs/internals/releases.md. A program built without the sanitizer cannot
+# Opens the stored files of every release with this build: docs/internals/testing.md. A program built without the sanitizer cannot
 # load a library built with it.
 if(NOT TARGET pccl-master OR PCCL_SANITIZE)
   return()

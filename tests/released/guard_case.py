@@ -23,7 +23,7 @@ class GuardCase(unittest.TestCase):
         folders = [opened(release, self.folder) for release in releases()]
         found = [f"{release.name}: {sentence}" for release in folders for sentence in part.breaks(BUILD, release)]
         if found:
-            self.fail("\n".join(["", *found, "docs/internals/releases.md has the promise about stored files"]))
+            self.fail("\n".join(["", *found, "docs/internals/testing.md has the promise about stored files"]))
 
     def assert_finds(self, sentences, *expected):
         """Each sentence contains one of the expected texts, in their order."""

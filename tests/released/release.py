@@ -1,4 +1,4 @@
-"""The folders of the releases, and the build that is held against them. docs/internals/releases.md describes the guard.
+"""The folders of the releases, and the build that is held against them. docs/internals/testing.md describes the guard.
 
 Each part of the guard is a module with two functions. `record(build, release)` writes the part's files into the folder of a new
 release. `breaks(build, release)` yields one sentence for each file of that folder that the build does not open whole.

@@ -27,7 +27,7 @@ target_link_libraries(pccl-crowd PRIVATE pccl_common CLI11::CLI11 Threads::Threa
 add_test(NAME stress.crowd COMMAND pccl-crowd --peers 64 --exchange --kill 4 --operations 10 --limit 120)
 set_tests_properties(stress.crowd PROPERTIES LABELS stress TIMEOUT 150 PROCESSORS 2)
 
-# An average loses a member near its end, in the wide-area lab. The test uses a small buffer; docs/internals/reliability.md has the figures of a
+# An average loses a member near its end, in the wide-area lab. The test uses a small buffer; docs/results/reliability.md has the figures of a
 # large one.
 find_package(nlohmann_json REQUIRED)
 add_executable(pccl-repair-member repair/member.cc)
@@ -37,7 +37,7 @@ add_test(NAME netlab.repair COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_
 set_tests_properties(netlab.repair PROPERTIES LABELS netlab TIMEOUT 120 PROCESSORS 2 SKIP_RETURN_CODE 77
                      ENVIRONMENT "NETLAB_FORWARDER=${PROJECT_BINARY_DIR}/bin/netlab-forwarder")
 
-# Effects of the loss of hubs, leaves or links on graphs of neighbours; docs/internals/experiments.md has the figures.
+# Effects of the loss of hubs, leaves or links on graphs of neighbours; docs/results/training-tables.txt has the figures.
 add_executable(pccl-graph-losses graphs/main.cc)
 target_include_directories(pccl-graph-losses PRIVATE ${PROJECT_SOURCE_DIR}/src)
 target_link_libraries(pccl-graph-losses PRIVATE pccl_options pccl_base pccl_wire pccl_topology CLI11::CLI11)

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Real trainers on this host meet the faults of docs/reference/lineage.md in a random order.
+"""Real trainers on this host meet the faults of docs/reference/resuming.md in a random order.
 
 After each action, a peer or a file must hold the best state so far, and no trainer may have ended or taken another model.
 

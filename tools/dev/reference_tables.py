@@ -42,7 +42,7 @@ VARIABLES = dict(
     PCCL_FIXED_ORDER=Variable("0", "1: measured rates never change the order of sums.", "fixed_order"),
     PCCL_SHARE=Variable("", "The folder with the settings and notes of `pccl-run --share`, which sets the variable."),
     PCCL_OLD_RUN=Variable(
-        "", "`load` or `ignore`: what to do with [an earlier run in doubt](callbacks.md#which-autosave-a-program-loads)."
+        "", "`load` or `ignore`: what to do with [an earlier run in doubt](resuming.md#which-autosave-a-script-loads)."
     ),
     PCCL_JOB_ID=Variable(
         "that of SkyPilot or Slurm", "Identifies a job across its restarts, so that it loads its own finished autosave."
@@ -60,7 +60,9 @@ VARIABLES = dict(
         "`libpccl_cuda.so`", "The library that drives GPUs. `off`: none, so PyTorch's tensors are copied through the host."
     ),
     PCCL_TORCH_MASTER=Variable("rank 0 starts one", "The join string of the master for all process groups of a job."),
-    PCCL_TORCH_SILENCE=Variable("[usually 60](torch-distributed.md#silent-ranks)", "Seconds until a silent rank is lost."),
+    PCCL_TORCH_SILENCE=Variable(
+        "[usually 60](../training/torch-distributed.md#lost-ranks)", "Seconds until a silent rank is lost."
+    ),
     https_proxy=Variable("", "An HTTP or SOCKS5 proxy for a master or relay that cannot be reached directly. Also in capitals."),
     all_proxy=Variable("", "Replaces an unset `https_proxy`. Also in capitals."),
     no_proxy=Variable("", "Hosts, domains and networks that the proxy is not asked for. Also in capitals."),
@@ -93,6 +95,7 @@ ONLY_IN_C = {
     "stream": "The CUDA stream that uses the parameters.",
 }
 SET_BY_INIT = {"struct_size", "method"}
+RECOMMENDED = "AutoDiLoCo"
 GOSSIP = {"Gossip", "PushSum"}
 
 SOURCES = ("src", "tools", PACKAGE, "bindings/python/src", "cmake/package")
@@ -106,11 +109,20 @@ SETTINGS_PAGE = """# Trainer settings
 
 <!-- Generated: {command} -->
 
-In Python, the settings are arguments of the [methods](methods.md) in `pccl.torch`.
+In Python, the settings are arguments of the [methods](../training/methods.md) in `pccl.torch`.
+A `Participant` and the callbacks pass them on, and have [further settings](../training/frameworks.md#settings).
 In C, they are fields of `pcclTrainerConfig_t` in `include/pccl/train.h`, and the quoted values are enumerators.
 "Averaging" means all methods except Local, Gossip and PushSum.
 
-{table}
+## AutoDiLoCo
+
+These settings apply to the recommended method, which is the default. None of them needs tuning.
+
+{recommended}
+
+## The other methods
+
+{others}
 """
 ENVIRONMENT_PAGE = """# Environment variables
 
@@ -216,13 +228,16 @@ def default_cell(defaults: dict[str, str]) -> str:
 
 def settings_page(root: pathlib.Path) -> str:
     every = list(methods_of(root))
-    rows = []
+    recommended: list[tuple[str, ...]] = []
+    others: list[tuple[str, ...]] = []
     for name, (c_name, meaning, defaults) in settings_of(root).items():
+        rows = recommended if RECOMMENDED in defaults else others
         in_c = "none" if not c_name else f"`{c_name}`" + (" (milliseconds)" if c_name.endswith("_ms") else "")
         rows.append((f"`{name}`", in_c, default_cell(defaults), methods_cell(list(defaults), every), meaning))
     for name, meaning in ONLY_IN_C.items():
-        rows.append(("none", f"`{name}`", "0", "all", meaning))
-    return SETTINGS_PAGE.format(command=COMMAND, table=table(("Python", "C", "default", "methods", "meaning"), *rows))
+        recommended.append(("none", f"`{name}`", "0", "all", meaning))
+    head = ("Python", "C", "default", "methods", "meaning")
+    return SETTINGS_PAGE.format(command=COMMAND, recommended=table(head, *recommended), others=table(head, *others))
 
 
 # -------------------------------------------------------------------------------------------------------- environment variables

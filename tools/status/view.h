@@ -16,7 +16,7 @@ struct Line {
     Tone tone = Tone::plain;
 };
 
-/// `status`: as in docs/reference/status.md. Lines have at most `width` characters. `all`: all members, otherwise only those in
+/// `status`: as in docs/reference/metrics.md. Lines have at most `width` characters. `all`: all members, otherwise only those in
 /// trouble. Control characters in names and texts of peers are replaced. Throws nlohmann::json::exception if fields are missing.
 std::vector<Line> lines_of(const nlohmann::json &status, std::size_t width, bool all);
 /// One line per event.

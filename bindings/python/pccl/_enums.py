@@ -136,7 +136,7 @@ class DistributionHint(_Enum):
 
 
 class QuantizationAlgorithm(_Enum):
-    """How values are packed on the wire. docs/training/quantization.md says which to take."""
+    """How values are packed on the wire. docs/training/methods.md says which to take."""
 
     NONE = 0
     MIN_MAX = 1
@@ -255,7 +255,7 @@ class Method(_Enum):
 
 
 class OuterOptimizer(_Enum):
-    """The step of the outer optimizer. docs/reference/methods.md has the formulas."""
+    """The step of the outer optimizer. docs/internals/auto-diloco.md has the formulas."""
 
     __module__ = "pccl.torch"
 

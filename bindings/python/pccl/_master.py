@@ -164,7 +164,7 @@ class MasterNode(OfThisProcess):
         return self._master.join_string
 
     def status(self) -> dict[str, Any]:
-        """The run at this moment: "summary", "health", "members", "problems" and more. docs/reference/status.md lists them."""
+        """The run at this moment: "summary", "health", "members", "problems" and more. docs/reference/metrics.md lists them."""
         return cast(dict[str, Any], json.loads(self._master.status(StatusPart.RUN, 0)))
 
     def events(self, after: int = 0) -> list[dict[str, Any]]:

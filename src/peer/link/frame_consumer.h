@@ -1,7 +1,7 @@
 // A part of a peer that receives frames of certain kinds, and the table that leads from a kind to its consumer. I/O thread only.
 //
 // A lane reads a frame, its link finds the consumer in the table and calls it twice: with the header, to learn where the payload
-// goes, and with the payload. No other part is on the path of a frame. docs/internals/add-a-frame-consumer.md describes how to
+// goes, and with the payload. No other part is on the path of a frame. docs/internals/extending.md describes how to
 // add a consumer.
 #pragma once
 

@@ -1,6 +1,6 @@
 // Writes a trace as a file that https://ui.perfetto.dev opens, and that `pccl-trace merge` joins with those of other peers.
 //
-// The format is the JSON of Chrome's trace viewer. docs/operate/trace.md describes what this library adds.
+// The format is the JSON of Chrome's trace viewer. docs/internals/formats.md describes what this library adds.
 #pragma once
 
 #include <cstdint>

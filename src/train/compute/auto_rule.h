@@ -1,4 +1,4 @@
-// The rule of pcclOuterAuto: the factors of each outer step. docs/internals/auto-rules.md has formulas and reasons.
+// The rule of pcclOuterAuto: the factors of each outer step. docs/internals/auto-diloco.md has formulas and reasons.
 //
 // Guarantee: the factors depend on the shared counters and on reduced values only, through operations that IEEE 754 defines
 // exactly, so all members get the same bits. A single contribution is applied as it is. Pure; the caller sets a FloatMode.

@@ -1,5 +1,5 @@
 // Divides the programs' gradient accumulation among the members, so that the fleet keeps one machine's batch and its number of
-// updates. docs/internals/auto-rules.md has formulas and reasons.
+// updates. docs/internals/auto-diloco.md has formulas and reasons.
 //
 // Guarantee: a lone member keeps its accumulation, and none gets more than its own. The result depends on the reports only,
 // through operations that IEEE 754 defines exactly, so all members get the same. Pure; the caller sets a FloatMode.

@@ -1,4 +1,4 @@
-// The factor for the programs' learning rates in shared epochs. docs/internals/auto-rules.md has formulas and reasons.
+// The factor for the programs' learning rates in shared epochs. docs/internals/auto-diloco.md has formulas and reasons.
 //
 // The factor grows while the averages keep their direction, and shrinks when they do not. Its limit is the part of the
 // fleet's power that the division of the accumulation leaves.

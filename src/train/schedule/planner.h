@@ -1,4 +1,4 @@
-// The planner of pcclMethodAutoDiLoCo. docs/internals/auto-rules.md has its formulas and their reasons.
+// The planner of pcclMethodAutoDiLoCo. docs/internals/auto-diloco.md has its formulas and their reasons.
 //
 // A *fragment sync*, or sync, is the average of one fragment, and a round has kSyncsPerRound syncs. Times without a unit are
 // inner steps of the fastest member. Guarantee: a plan depends on the plan before it and on reduced values only, through

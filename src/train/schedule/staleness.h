@@ -1,4 +1,4 @@
-// Counts the averages of one fragment that have overtaken a program's unsent steps. docs/internals/auto-rules.md has the reasons.
+// Counts the averages of one fragment that have overtaken a program's unsent steps. docs/internals/auto-diloco.md says why.
 //
 // An average *overtakes* a step if it has no contribution of this peer, and the step has begun without it.
 // Guarantee: a contribution that no average has overtaken keeps its weight, and leaves the divisor of its average alone. Pure.

@@ -65,7 +65,7 @@ def test_package_hides_only_one_name_of_pytorch():
     from pccl import torch
     import torch as real
     assert torch.DiLoCo.__module__.startswith("pccl")
-    # Decide on each name that both have: rename it, or add it to the table in docs/reference/compatibility.md.
+    # Decide on each name that both have: rename it, or add it to the table in docs/reference/upgrade.md.
     assert set(torch.__all__) & set(dir(real)) == {"Graph"}
     x = torch.arange(12.0).reshape(3, 2, 2).requires_grad_()
     assert torch.flatten(x, 1).shape == torch.flatten(input=x, start_dim=1).shape == (3, 4)

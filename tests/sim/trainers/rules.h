@@ -1,4 +1,4 @@
-// Checkers of docs/reference/lineage.md, for trainers whose states show where they come from. Tests and mutants number the rules:
+// Checkers of docs/reference/resuming.md, for trainers whose states show their origin. Tests and mutants number the rules:
 // 1. A state has one lineage. 2. A lost member keeps its trained state. 3. The order of starting decides nothing.
 // 4. No mixture of states is visible. 5. A joining peer never votes. 6. A removed trainer joins again.
 // 7. Only a roll-back takes a run back, and nothing undoes it.

@@ -7,7 +7,7 @@ limit every trainer must make steps together with all others. Every sum that a t
 weights after each step must be equal at all trainers.
 
   chaos.py --build build                     five minutes
-  chaos.py --build build --minutes 30 --seed 7 --svg docs/internals/chaos.svg --json chaos.json
+  chaos.py --build build --minutes 30 --seed 7 --svg docs/results/chaos.svg --json chaos.json
   chaos.py --build build --everything        also routers, relays, worker threads, and two masters with etcd (everything.py)
   chaos.py --build build --diloco --rest 1   the trainers use async DiLoCo, and newcomers catch up
   chaos.py --build build --outages --rest 1  all members are lost at once too, and training must never go back (outages.py)

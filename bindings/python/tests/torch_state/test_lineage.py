@@ -1,4 +1,4 @@
-"""A trained model is never lost (docs/reference/lineage.md), and keeping it takes no memory."""
+"""A trained model is never lost (docs/reference/resuming.md), and keeping it takes no memory."""
 
 import os
 import signal

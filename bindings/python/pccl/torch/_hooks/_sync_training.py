@@ -60,7 +60,7 @@ def sync_training(
     round trips.
     A newcomer that cannot take the state of the optimizer or the scheduler closes its communicator, and the members continue.
 
-    The rules of docs/reference/lineage.md apply: a fresh peer waits for lost members, and no other run replaces a trained model.
+    The rules of docs/reference/resuming.md apply: a fresh peer waits for lost members, and no other run replaces a trained model.
 
     Raises:
         PCCLError: INVALID_USAGE if this peer's model differs in names, shapes or types from the run's, or if it was

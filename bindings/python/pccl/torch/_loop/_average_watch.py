@@ -92,7 +92,7 @@ class AverageWatch:
                     raise refusal(
                         ValueError(
                             f"the moving average {key[0]} would lag: it gets only this peer's steps. Raise its decay to the "
-                            "power by which peer.steps has grown since its last update (docs/training/script-state.md)"
+                            "power by which peer.steps has grown since its last update (docs/training/checkpoints.md)"
                         )
                     )
         self._last = present

@@ -2,7 +2,7 @@
 
 1. The peer loads its checkpoint, if it has one (`Loop.load`). `checkpoint_dir` has all *parts* of the state, which the table
    lists. `state_dict` has all except the model, the optimizers and the schedulers, which the program loads itself.
-2. The peer joins. The most trained state becomes the run's model (docs/reference/lineage.md), and a member sends its parts.
+2. The peer joins. The most trained state becomes the run's model (docs/reference/resuming.md), and a member sends its parts.
 3. `plan_restore` chooses the source of each part, and the loop moves the schedulers and the data to the run's position.
 
     part                             the run is at the peer's position     the run is elsewhere

@@ -1,4 +1,4 @@
-"""Decides with pure functions whether a program loads an autosave. docs/reference/callbacks.md has the rule as a table."""
+"""Decides with pure functions whether a program loads an autosave. docs/reference/resuming.md has the rule as a table."""
 
 from __future__ import annotations
 
