@@ -12,8 +12,7 @@ def test_lines_follow_the_fleet_and_count_samples(monkeypatch, capsys):
     status = SimpleNamespace(world_size=1, blocked_s=0.0, left=False, run_finished=False)
     accumulation = SimpleNamespace(stated=8, size=8, divisor=1)
     shared = SimpleNamespace(places_read=0, position=0, length=200, accumulation=accumulation)
-    method = SimpleNamespace(status=status, _role=SimpleNamespace(readers=SimpleNamespace(place=lambda: (0, 1))))
-    tally = _tally.Tally(SimpleNamespace(method=method, shared=shared))
+    tally = _tally.Tally(SimpleNamespace(status=status), shared, announces=True)
     for machines in [1] * 2 + [2] * 20 + [1] * 3:
         status.world_size = accumulation.divisor = machines
         accumulation.size = 8 // machines
