@@ -13,8 +13,8 @@ from accelerate import data_loader, scheduler
 from accelerate.utils.deepspeed import DeepSpeedSchedulerWrapper
 from pccl.torch import DiLoCo, Participant
 from pccl.torch._loop._epoch_order import EpochOrder
+from pccl.torch._model._poisoned_moments import reset_poisoned_moments
 from pccl.torch._model._schedules._schedule import advance, steps_per_step
-from pccl.torch._model._trained import reset_poisoned_moments
 from torch import nn
 from torch.utils import data
 from world import all_at_once, until

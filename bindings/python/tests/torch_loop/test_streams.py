@@ -152,8 +152,8 @@ def test_other_files_are_refused(master):
     assert "other shards" in str(join_late(master, first, second, loop)) and not second.read
 
 
-def own_order(program):
-    for number, _ in zip(itertools.count(), program.peer.batches()):
+def own_order(program, first=0):
+    for number, _ in zip(itertools.count(first), program.peer.batches()):
         program.step(row(number))
 
 
@@ -164,24 +164,18 @@ def test_late_machine_with_the_same_batches_stops(master, make, loop):
     assert "the same batches as a member" in str(join_late(master, make(), make(), loop))
 
 
-def test_one_of_two_machines_with_the_same_batches_stops(master):
-    meeting = threading.Barrier(2)
-
-    def loop(program):
-        # Neither machine has inputs yet when the other one joins.
-        while program.peer.status.world_size < 2:
-            program.peer.synchronize()
-        meeting.wait(60)
-        own_order(program)
+def test_one_of_two_founders_with_the_same_batches_stops(master):
+    errors = []
 
     def train():
         try:
-            return str(Program(max_steps=600).train(master, loop).peer.steps)
+            return Program(max_steps=600, min_peers=2).train(master, own_order)
         except PCCLError as error:
-            return str(error)
+            errors.append(str(error))
+        return Program(max_steps=600, min_peers=2).train(master, lambda program: own_order(program, first=5000))
 
-    finished, stopped = sorted(all_at_once(train, train))
-    assert finished == "600" and "the same batches as a member" in stopped
+    assert [program.peer.steps for program in all_at_once(train, train)] == [600, 600]
+    assert len(errors) == 1 and "the same batches as a member" in errors[0]
 
 
 @pytest.mark.parametrize(

@@ -21,12 +21,13 @@ from .._base._unfinished import end_without_export
 from .._model._changed_frozen import ChangedFrozen
 from .._model._layouts._island import Island
 from .._model._model import Mirror, Model
+from .._model._poisoned_moments import reset_poisoned_moments
 from .._model._program_state import ProgramState, Record, Scope
 from .._model._schedules._schedule import advance
 from .._model._schedules._schedule_pace import Pacer
 from .._model._schedules._schedule_part import Schedules
 from .._model._schedules._step_rates import StepRates
-from .._model._trained import Iterates, has_own_outside, reset_poisoned_moments
+from .._model._trained import Iterates, has_own_outside
 from .._trainer._calls import LoopCalls
 from .._trainer._caution import Caution
 from .._trainer._record import Phase, Position, StopCause, WeightUnit

@@ -53,7 +53,7 @@ class Position:
 
 
 class Outcome(NamedTuple):
-    """What the end of the training means for a program's checkpoints, as in src/train/trainer_interface.h."""
+    """What the end of the training means for a program's checkpoints, as in src/train/core/trainer_interface.h."""
 
     model: str
     """The standing of this peer's model: "open" if the run can continue from it, "final" if the run has finished with it, and
@@ -64,7 +64,7 @@ class Outcome(NamedTuple):
 
 @dataclass(frozen=True)
 class RunFacts:
-    """The state of the run as this process knows it. `RunFacts` in src/train/trainer_interface.h describes the fields."""
+    """The state of the run as this process knows it. `RunFacts` in src/train/core/trainer_interface.h describes the fields."""
 
     record: RunRecord
     outcome: Outcome
