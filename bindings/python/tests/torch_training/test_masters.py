@@ -1,6 +1,7 @@
 """Tests of inner optimizers that keep float32 masters, of wrapped optimizers, and of hooks on changed parameters."""
 
 import copy
+import types
 import warnings
 
 import pytest
@@ -312,3 +313,12 @@ def test_attach_refuses_other_objects_and_names_the_remedy(master):
             trainer.attach(wrapper)
         with pytest.raises(TypeError, match="other tensors than this trainer has"):
             trainer.attach(Prepared(torch.optim.SGD([copy.deepcopy(p) for p in model.parameters()], lr=0.1)))
+
+
+def test_few_parameters_that_return_by_chance_are_no_lost_average():
+    model = torch.nn.Linear(3, 1, bias=False)
+    watch = _masters.Watch([types.SimpleNamespace(name="weight", local=model.weight)])
+    for now, is_lost in [(0.2, False), (0.0, True)]:
+        watch.forget()
+        watch.changed(torch.zeros(3), torch.ones(3))
+        assert watch.overwritten(torch.full((3,), now)) == is_lost

@@ -198,6 +198,8 @@ class Watch:
     # An average is lost if the distance to `before` + u is below this share of the distance to `after` + u. A step of an optimizer without
     # masters does not get that near, unless it converges at once.
     _NEAR = 0.4
+    # By chance, n elements get within a share s with a probability of about s**n. So few elements must be nearer, to reach this one.
+    _CHANCE = 1e-8
 
     def __init__(self, mirrors: list[Mirror]) -> None:
         every = -(-len(mirrors) // self._TENSORS)
@@ -251,7 +253,7 @@ class Watch:
         moved, *places = self._armed
         by_masters, expected = (float((now - place)[moved].norm()) for place in places)
         self._armed = None
-        lost = by_masters < self._NEAR * expected
+        lost = by_masters < min(self._NEAR, self._CHANCE ** (1 / int(moved.sum()))) * expected
         self.in_a_row = self.in_a_row + 1 if lost else 0
         return lost
 
