@@ -323,7 +323,7 @@ def self_test():
         f"{TORCH}/_loop/b.py": "self._peer._role.close()\n",
         f"{TORCH}/_loop/c.py": "def f(peer: Any): ...\n",
         f"{TORCH}/_loop/d.py": "self._role.completes = True\n",
-        f"{TORCH}/_loop/_loop_state.py": "class Loop:\n" + "".join(f"    def f{number}(self): ...\n" for number in range(21)),
+        f"{TORCH}/_loop/_loop_state.py": "class Loop:\n" + "".join(f"    def f{number}(self): ...\n" for number in range(MOST_OF_LOOP + 1)),
         f"{TORCH}/_loop/f.py": "self.size, self.given = 1, 0\n",
         f"{TORCH}/_loop/g.py": "self.size = self.given = 0\n",
         f"{TORCH}/_loop/e.py": "self._role._library.close()\n",

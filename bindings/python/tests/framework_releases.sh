@@ -12,6 +12,6 @@ python="$build/venv-frameworks/bin/python"
 "$python" -m pip install --quiet --disable-pip-version-check --upgrade pytest hypothesis numpy psutil \
     torch torchvision transformers lightning accelerate deepspeed trl sentence-transformers datasets timm diffusers
 PYTHONPATH="$build/python" "$python" -m pytest -q -p no:cacheprovider -ra -m "not slow" \
-    "$here"/torch_loop/test_{data_order,participant,epochs,skipped_steps}.py \
+    "$here"/torch_loop/test_{data_order,participant,epochs,skipped_steps}.py "$here"/torch_loop/datasets_streams.py \
     "$here"/torch_frameworks/{test_frameworks,other_programs,readme_command,test_crossing}.py \
     "$here"/torch_directory/test_{directory,directory_islands}.py

@@ -1,6 +1,8 @@
 """Streams for tests. The label of a row is its number."""
 
 import itertools
+import os
+import random
 import time
 
 import torch
@@ -19,25 +21,42 @@ class Plain(torch.utils.data.IterableDataset):
 
 
 class Sharded(torch.utils.data.IterableDataset):
-    """Has the part of a Hugging Face IterableDataset that PCCL uses."""
-
-    def __init__(self, shards, step="Mapped"):
+    def __init__(self, shards):
         self.shards = shards
         self.num_shards = len(shards)
-        self.step = step
 
     @classmethod
-    def of(cls, count, rows, first=0, **options):
-        return cls([range(first + rows * shard, first + rows * (shard + 1)) for shard in range(count)], **options)
+    def of(cls, count, rows, first=0):
+        return cls([range(first + rows * shard, first + rows * (shard + 1)) for shard in range(count)])
 
     def shard(self, count, index):
         return Sharded(self.shards[index::count])
 
-    def state_dict(self):
-        return {"type": f"{self.step}ExamplesIterable"}
-
     def __iter__(self):
         return map(row, itertools.chain(*self.shards))
+
+
+class Shuffled(Plain):
+    """Shuffles with a buffer and the global random numbers."""
+
+    def __iter__(self):
+        buffer = []
+        for one in super().__iter__():
+            buffer.append(one)
+            if len(buffer) > 50:
+                yield buffer.pop(random.randrange(len(buffer)))
+        yield from buffer
+
+
+class Unsteady(Sharded):
+    """Drops other rows in each process."""
+
+    def shard(self, count, index):
+        return Unsteady(self.shards[index::count])
+
+    def __iter__(self):
+        chance = random.Random(os.getpid())
+        return (one for one in super().__iter__() if chance.random() < 0.7)
 
 
 def work():

@@ -6,11 +6,12 @@ import os
 import pytest
 import torch
 from frameworks import BATCH, WithLightning, WithTransformers, in_processes
-from streams import Plain, Sharded, work
+from streams import Plain, Sharded, Unsteady, work
 
 STEPS = 60
 DATA = {
     "shards": lambda: Sharded.of(16, 50 * BATCH),
+    "unsteady": lambda: Unsteady.of(16, 30 * BATCH),
     "plain": lambda: Plain(1000 * BATCH),
     "rows": lambda: list(Plain(100 * BATCH)),
 }
@@ -60,4 +61,9 @@ def train_in_island(number, folder, settings, data):
 @pytest.mark.parametrize("data", ["shards", "plain"])
 def test_processes_of_a_machine_divide_its_batches(master, tmp_path, data):
     results = in_processes(4, train_in_island, tmp_path, {"master": master, "min_peers": 2}, data)
+    assert max(check(results, STEPS, 2 * STEPS * BATCH).values()) == 1
+
+
+def test_processes_need_not_find_the_same_samples(master, tmp_path):
+    results = in_processes(2, train_in_island, tmp_path, {"master": master}, "unsteady")
     assert max(check(results, STEPS, 2 * STEPS * BATCH).values()) == 1

@@ -8,7 +8,7 @@ import pytest
 import torch
 from pccl import PCCLError
 from pccl.torch import Participant
-from streams import Plain, Sharded, row, work
+from streams import Plain, Sharded, Shuffled, row, work
 from torch.utils.data import DataLoader
 from world import all_at_once, await_newcomer
 
@@ -76,9 +76,31 @@ def test_next_pass_follows_the_whole_first_one(master):
     assert len(reads) == 192 and set(reads.values()) == {2, 3} and reads.total() == 480
 
 
-@pytest.mark.parametrize("make", [lambda: Plain(400), lambda: Sharded.of(4, 100), lambda: Sharded.of(16, 25, step="Skip")])
+@pytest.mark.parametrize("make", [lambda: Plain(400), lambda: Sharded.of(4, 100)])
 def test_other_streams_are_divided_by_position(master, make):
     assert together(master, [Program(make(), max_steps=150) for _ in range(2)]) == collections.Counter([*range(400), *range(200)])
+
+
+def test_stream_that_shuffles_itself_has_one_order(master):
+    assert together(master, [Program(Shuffled(400), max_steps=100) for _ in range(2)]) == collections.Counter(range(400))
+
+
+@pytest.mark.parametrize(("rows", "loading"), [([0] * 8, {}), ([1, 1, 1] + [0] * 5, {"drop_last": True})])
+def test_shards_without_a_batch_are_refused(master, rows, loading):
+    with pytest.raises(ValueError, match="has no batches"):
+        Program(Sharded([range(count) for count in rows]), loading=loading, max_steps=5).train(master)
+
+
+def test_list_of_all_shards_is_refused(master):
+    with pytest.raises(RuntimeError, match="without a step"):
+        Program(max_steps=5).train(master, lambda program: list(program.peer.shards(range(3))))
+
+
+def test_resume_with_another_stream_warns(master, tmp_path):
+    Program(Plain(800), max_steps=20, checkpoint_dir=tmp_path).train(master)
+    second = Program(Plain(800, 1), max_steps=40, checkpoint_dir=tmp_path)
+    with pytest.warns(UserWarning, match="differs from that of its checkpoint: the first batch"):
+        second.train(master)
 
 
 def test_sites_keep_their_own_streams(master):
@@ -135,10 +157,18 @@ def test_checkpoint_keeps_the_place_in_the_stream(master, tmp_path, make):
     assert len(first.read) == 240 and sorted(first.read + second.read) == list(range(800))
 
 
-@pytest.mark.parametrize(("loop", "most_repeated"), [(Program.over_files, 0), (Program.next_of_files, 2)])
-def test_own_loop_gets_its_own_files(master, loop, most_repeated):
-    reads = together(master, [Program(max_steps=120) for _ in range(3)], loop)
-    assert reads.total() == 120 and len(reads) >= 120 - most_repeated
+@pytest.mark.parametrize(("loop", "steps"), [(Program.over_files, 120), (Program.next_of_files, 60)])
+def test_own_loop_gets_its_own_files(master, loop, steps):
+    reads = together(master, [Program(max_steps=steps) for _ in range(3)], loop)
+    assert reads.total() == steps == len(reads)
+
+
+def test_machine_that_needs_a_file_within_the_last_steps_begins_the_next_pass(master):
+    """No other machine can make a step that has begun, and all files are taken. Only the run's last steps repeat samples."""
+    programs = [Program(max_steps=120) for _ in range(3)]
+    assert together(master, programs, Program.next_of_files).total() == 120
+    earlier = [number for program in programs for number in program.read[:-10]]
+    assert len(earlier) == len(set(earlier))
 
 
 def test_other_files_are_refused(master):

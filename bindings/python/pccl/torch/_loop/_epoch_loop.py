@@ -54,6 +54,8 @@ class EpochLoop(Loop):
         """The fingerprint of this peer's data set, from `describe_data`."""
         self._samples: Samples = {}
         program.add("data", Scope.RUN, lambda: {"subsets": me._data_seen["subsets"], "samples": me._samples})
+        if stream := self._shared.stream:
+            program.add("stream_seen", Scope.PEER, lambda: json.dumps(stream.samples))
         program.add("data_seen", Scope.PEER, lambda: json.dumps(me._data_seen))
         self._repetition: Repetition | None = None
         self._check: ProgressCheck | None = None
@@ -87,8 +89,8 @@ class EpochLoop(Loop):
         cause = ""
         if self._data.varies and (other := self._received.parts.get("data")):
             cause = difference_of_subsets(self._data_seen, other)
-            if not cause and self._shared.stream and self._samples.keys().isdisjoint(other["samples"]) and other["samples"]:
-                cause = "only one of the two streams has enough shards to lend. Copy the same data to each machine"
+            if not cause and self._shared.stream:
+                cause = self._shared.stream.difference(other["samples"])
             if not cause and (field := differing_field(self._samples, other["samples"])):
                 cause = (
                     f"{field} has other values at the same indices. Copy the same data to each machine, sort lists of files and "
@@ -171,7 +173,11 @@ class EpochLoop(Loop):
 
     def _offer(self, step: int) -> None:
         self._hash_data()
-        if (saved := json.loads(self._loaded.get("data_seen", "{}"))) and (cause := change_since(self._data_seen, saved)):
+        saved = json.loads(self._loaded.get("data_seen", "{}"))
+        cause = change_since(self._data_seen, saved) if saved else ""
+        if self._shared.stream and "stream_seen" in self._loaded:
+            cause = cause or self._shared.stream.difference(json.loads(self._loaded["stream_seen"]))
+        if cause:
             if self._saved.get("position", 0) >= self._shared.length and old_run() != "load":
                 advice = "Choose another directory to train on the new data, or set PCCL_OLD_RUN=load to keep the old model"
                 raise refusal(ValueError(f"the checkpoint has finished on other data: {cause}. {advice}"))
@@ -477,7 +483,7 @@ class EpochLoop(Loop):
             status = self._shared.wait_for_shard(functools.partial(loans.wait, 1))
             return self._wait(status) if loans.open(1) and not self._shared.has_open_step else status
 
-        return lent_items(items, loans, lambda: self._between_steps(wait), lambda: self.done)
+        return lent_items(items, loans, lambda: self._between_steps(wait), lambda: self.done, lambda: self._shared.places_read)
 
     def epochs(self) -> Iterator[int]:
         self._check_joined()

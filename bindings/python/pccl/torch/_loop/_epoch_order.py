@@ -11,10 +11,11 @@ import contextlib
 import copy
 import hashlib
 import itertools
+import os
 import random
 import sys
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 import torch
@@ -28,7 +29,7 @@ _COMPARED = 1000
 """How many items at the beginning of an epoch's order enter the fingerprint by which peers compare their orders."""
 _SPARE_ITEMS = 100_000
 """How many items a sampler can yield beyond a multiple of its length before it is considered endless."""
-_OF_PROCESS = threading.Lock()
+_OF_PROCESS = threading.RLock()
 """The lock that `process_seeded` holds while it has replaced the state of the process's global random generators."""
 _SHUFFLES = 1, 2
 """The ids of the two standard shuffles: 1 for RandomSampler's and 2 for DistributedSampler's. A script can use either, depending
@@ -132,6 +133,15 @@ def _copied(value: Any) -> Any:
     return value.copy() if type(value).__name__ == "ndarray" else value
 
 
+def _renew_lock() -> None:
+    """Frees the lock in a loader's worker, which can be forked while another thread holds it."""
+    global _OF_PROCESS
+    _OF_PROCESS = threading.RLock()
+
+
+os.register_at_fork(after_in_child=_renew_lock)
+
+
 @contextlib.contextmanager
 def process_seeded(number: int) -> Iterator[None]:
     """Seeds the global generators of PyTorch (CPU), Python and NumPy for a `with` block, and restores them afterwards."""
@@ -145,6 +155,23 @@ def process_seeded(number: int) -> Iterator[None]:
             yield
         finally:
             _random.restore(before)
+
+
+def with_own_random[T](items: Iterable[T], seed: int) -> Iterator[T]:
+    """Yields the items, which are made with global random numbers of their own. Those depend only on `seed`."""
+    with process_seeded(seed):
+        iterator = iter(items)
+        own = _random.of_host()
+    while True:
+        with _OF_PROCESS:
+            outer = _random.swap_host(own)
+            try:
+                taken = list(itertools.islice(iterator, 1))
+            finally:
+                own = _random.swap_host(outer)
+        if not taken:
+            return
+        yield taken[0]
 
 
 class EpochOrder:

@@ -50,6 +50,22 @@ def state() -> dict[str, Any]:
     return saved
 
 
+def of_host() -> tuple[Any, ...]:
+    """Returns the states of the global generators of PyTorch (CPU), Python and NumPy. It is much quicker than `state`."""
+    numpy = sys.modules.get("numpy")
+    return torch.get_rng_state(), random.getstate(), numpy and numpy.random.get_state()
+
+
+def swap_host(states: tuple[Any, ...]) -> tuple[Any, ...]:
+    """Sets the generators to a result of `of_host`, and returns their former states."""
+    before = of_host()
+    torch.set_rng_state(states[0])
+    random.setstate(states[1])
+    if states[2]:
+        sys.modules["numpy"].random.set_state(states[2])
+    return before
+
+
 def mark() -> dict[str, Any]:
     """Returns the seed and the states of the global random generators, in a form that `has_drawn_since` can compare."""
     seed = {"seed": torch.initial_seed()}

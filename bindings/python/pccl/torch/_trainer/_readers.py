@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
+from collections.abc import Callable
+from typing import Any, TypeVar
 
 import torch
 import torch.distributed as dist
@@ -18,6 +19,13 @@ _Value = TypeVar("_Value")
 class Readers:
     """The processes of a machine that read different batches. This base class is for a single process, which is the only
     reader."""
+
+    is_first = True
+    """Whether this is the first of all processes of the machine."""
+
+    def of_first(self, make: Callable[[], _Value]) -> _Value:
+        """Returns what `make` returns in the machine's first process. All processes of an island must call it."""
+        return make()
 
     def place(self) -> tuple[int, int]:
         """Returns this process's index among the machine's processes that read different batches, and the number of those."""
@@ -48,6 +56,14 @@ class IslandReaders(Readers):
         if set(ranks) <= set(grid[island.replica]):
             ranks = [row[grid[island.replica].index(rank)] for row in grid for rank in ranks]
         self._ranks = ranks
+        self.is_first = dist.get_rank() == 0
+
+    def of_first(self, make: Callable[[], _Value]) -> _Value:
+        value: list[Any] = [make() if self.is_first else None]
+        with waiting_for(OTHER_PROCESSES):
+            dist.broadcast_object_list(value, 0, group=self._island._all, device=torch.device("cpu"))
+        result: _Value = value[0]
+        return result
 
     def place(self) -> tuple[int, int]:
         return self._ranks.index(dist.get_rank()), len(self._ranks)

@@ -9,8 +9,8 @@ from torch.utils.data import DataLoader, IterableDataset
 from ..._trainer._calls import LoopCalls
 from ..._trainer._readers import Readers
 from .._samples import Samples, differing_field, summary_of
-from ._lent_shards import LentShards, can_lend, probe
-from ._loans import Loans
+from ._lent_shards import LentShards
+from ._shards import shards_of
 from ._skipping import Skipping
 
 
@@ -26,27 +26,34 @@ class Stream(NamedTuple):
     source: LentShards | Skipping
     samples: Samples
 
+    def difference(self, other: Samples) -> str:
+        """Returns how the stream with the summary `other` differs from this one, or "" if it does not."""
+        if other and self.samples.keys().isdisjoint(other):
+            return "only one of the two streams has enough shards to lend. Use the same data everywhere"
+        if field := differing_field(self.samples, other):
+            return f"{field} is not the same. Use the same data and batch size, sort lists of files, and seed the shuffling"
+        return ""
+
 
 def open_stream(loader: Any, calls: LoopCalls, readers: Readers, is_common: bool) -> Stream:
     """All processes of a machine must call it. `is_common` says that all machines have the same stream.
 
-    Processes whose streams differ have divided the data already, so each keeps its own part."""
+    Processes whose streams differ have divided the data already, so each keeps its own part. The exception is a loader with
+    which Accelerate reads only the stream of the first process."""
     base = getattr(loader, "base_dataloader", loader)
-    rank, ranks = readers.place()
+    ranks = readers.place()[1]
     splits_batches = ranks > 1 and getattr(loader, "split_batches", False)
 
-    def is_equal_here(samples: Samples) -> bool:
+    def is_one_stream(samples: Samples) -> bool:
         first, *others = readers.gather(samples)
-        return not any(differing_field(first, other) for other in others)
+        return type(loader).__name__ == "DataLoaderDispatcher" or not any(differing_field(first, other) for other in others)
 
-    has_shards = all(readers.gather(is_common and not splits_batches and can_lend(base.dataset)))
-    if has_shards and is_equal_here(samples := probe(base.dataset)):
-        loans = Loans(calls, base.dataset.num_shards)
-        return Stream(LentShards(base, loans, rank, ranks, lambda: calls.status.world_size), samples)
-    source = Skipping(loader if splits_batches else base)
-    source.skips = is_common
+    shards = shards_of(base.dataset, ranks) if is_common and not splits_batches else None
+    if all(readers.gather(shards is not None)) and shards and is_one_stream(samples := shards.probe()):
+        return Stream(LentShards(base, shards, calls, readers), samples)
+    source = Skipping(loader if splits_batches else base, is_common)
     samples = {name.replace("sample", "the first batch", 1): [field] for name, field in summary_of(source.first).items()}
-    if not splits_batches and is_equal_here(samples):
-        source.rank = rank
-        source.ranks = ranks
-    return Stream(source, samples)
+    if not splits_batches and is_one_stream(samples):
+        source.readers = readers
+    # A position has one batch for each process, so machines with other numbers of them would disagree on its samples.
+    return Stream(source, samples | {"the number of processes, for a stream without shards,": [str(ranks)]})

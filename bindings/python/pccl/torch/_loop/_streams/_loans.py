@@ -28,6 +28,16 @@ class Loans:
         self._calls = calls
         self.count = count
         self._key = key
+        self._unused = 0
+        """The number of shards that this peer has finished since it last trained."""
+
+    @property
+    def is_fruitless(self) -> bool:
+        """Returns whether this peer has gone through all shards twice without training, so that it would go on for ever."""
+        return self._unused > 2 * self.count
+
+    def note_use(self) -> None:
+        self._unused = 0
 
     def open(self, wanted: int) -> list[Loan]:
         """Returns all shards that this peer has begun and not finished. It begins new ones while it has fewer than `wanted`."""
@@ -40,6 +50,7 @@ class Loans:
         self._calls.await_shards(self.count, self._key, wanted, returns_samples)
 
     def note(self, place: int, position: int, is_read: bool) -> None:
+        self._unused += is_read
         self._calls.report(StepReport(shard=place, shard_position=position, has_read_shard=is_read))
 
 
@@ -51,13 +62,20 @@ def key_of(items: Sequence[Any]) -> int:
     return zlib.crc32(ascii(list(names)).encode())
 
 
-def lent_items[T](items: Sequence[T], loans: Loans, wait: Callable[[], None], is_done: Callable[[], bool]) -> Iterator[T]:
+def lent_items[T](
+    items: Sequence[T], loans: Loans, wait: Callable[[], None], is_done: Callable[[], bool], batches: Callable[[], int]
+) -> Iterator[T]:
     """Yields each item that the run lends to this peer. An item counts as read when the program asks for the next one.
 
-    `wait` blocks until there can be a further item."""
+    `wait` blocks until there can be a further item. `batches` returns how many batches the program has trained on."""
     while not is_done():
+        if loans.is_fruitless:
+            raise RuntimeError("the program takes all items of peer.shards without a step. Train on each one before the next")
         if held := loans.open(1):
+            before = batches()
             yield items[held[0].place % loans.count]
+            if batches() != before:
+                loans.note_use()
             if not is_done():
                 loans.note(held[0].place, 0, is_read=True)
         else:

@@ -11,8 +11,9 @@ from typing import Any
 import torch
 
 from ...._serving import _tell
+from ..._trainer._readers import Readers
 from .._data_order import set_epoch
-from .._epoch_order import process_seeded
+from .._epoch_order import with_own_random
 
 _MOST_KEPT_BYTES = 256 << 20
 """Skipped batches stay in memory up to this size, because another machine can return its samples."""
@@ -29,19 +30,18 @@ def _bytes_in(batch: Any) -> int:
 class Skipping:
     """Gives the program the batch at each position that the run assigns. The stream begins again at its end."""
 
-    def __init__(self, loader: Iterable[Any]) -> None:
+    def __init__(self, loader: Iterable[Any], skips: bool) -> None:
+        """`skips` says that all machines have the same stream. Otherwise each one reads its own from the beginning."""
         self._loader = loader
-        self.rank = 0
-        self.ranks = 1
-        """A position has one batch of the loader for each of this many processes."""
-        self.skips = True
-        """Whether all machines have the same stream. Otherwise each one reads its own from the beginning."""
+        self._skips = skips
+        self.readers = Readers()
+        """A position has one batch of the loader for each of these processes. The first one reads them all."""
         self._batches = self._passes()
         self.first = next(self._batches)
         self._batches = itertools.chain([self.first], self._batches)
         self._read = 0
         """The number of positions that have been read."""
-        self._kept: collections.OrderedDict[int, Any] = collections.OrderedDict()
+        self._kept: collections.OrderedDict[int, list[Any]] = collections.OrderedDict()
         self._most_kept = min(_MOST_KEPT, _MOST_KEPT_BYTES // max(1, _bytes_in(self.first)))
         self._skipped = 0
         self._skipped_s = 0.0
@@ -49,21 +49,24 @@ class Skipping:
     def _passes(self) -> Iterator[Any]:
         for number in itertools.count():
             set_epoch(self._loader, number)
-            # A stream that shuffles itself when it begins must do so equally at all machines.
-            with process_seeded(number), torch.device("cpu"):
-                batches = iter(self._loader)
+            # A stream that shuffles itself with the global random numbers must do so equally at all machines.
+            batches = with_own_random(self._loader, number) if self._skips else iter(self._loader)
+            with torch.device("cpu"):
                 first = list(itertools.islice(batches, 1))
             if not first:
                 raise ValueError("invalid argument: loader has no batches. Pass one with at least one batch")
             yield from first
             yield from batches
 
-    def _next(self) -> Any:
+    def _next(self) -> list[Any]:
         self._read += 1
-        return list(itertools.islice(self._batches, self.ranks))[self.rank]
+        return list(itertools.islice(self._batches, self.readers.place()[1]))
 
     def load(self, place: int) -> Any:
-        if not self.skips:
+        return self.readers.of_first(lambda: self._batches_at(place))[self.readers.place()[0]]
+
+    def _batches_at(self, place: int) -> list[Any]:
+        if not self._skips:
             return self._next()
         if place in self._kept:
             return self._kept.pop(place)
@@ -73,7 +76,7 @@ class Skipping:
         while (skipped := self._read) < place:
             began = time.perf_counter()
             self._kept[skipped] = self._next()
-            if len(self._kept) > self._most_kept:
+            if len(self._kept) * self.readers.place()[1] > self._most_kept:
                 self._kept.popitem(last=False)
             self._note_skip(time.perf_counter() - began)
         return self._next()
@@ -81,11 +84,11 @@ class Skipping:
     def _note_skip(self, seconds: float) -> None:
         self._skipped += 1
         self._skipped_s += seconds
-        if self._skipped == _MEASURED_BATCHES and self.rank == 0:
+        if self._skipped == _MEASURED_BATCHES:
             _tell(
                 "this stream is divided by position, so each machine also reads the batches of the others, and a newcomer all "
                 f"earlier ones. That costs {1e3 * self._skipped_s / self._skipped:.2g} ms for each batch. A Hugging Face "
-                "IterableDataset with at least 8 shards, and without take or skip, avoids it"
+                "IterableDataset with at least 8 shards avoids it, unless it uses take, skip, with_indices or interleave_datasets"
             )
 
     def is_ready(self) -> bool:
