@@ -50,7 +50,7 @@ def shared_length(trainer: Any, total_steps: int | None) -> dict[str, Any]:
         raise of_sharing(ValueError(f"invalid argument: share_epochs does not work with {obstacle}, or pass share_epochs=False"))
     assert total_steps is not None
     batches = None if trainer.num_training_batches == math.inf else int(trainer.num_training_batches)
-    length = {"_epoch_batches": batches} | length_of_run(total_steps, trainer.accumulate_grad_batches, batches)
+    length: dict[str, Any] = {"_epoch_batches": batches} | length_of_run(total_steps, trainer.accumulate_grad_batches, batches)
     if any(map(private.adds_epoch, trainer.callbacks)):
         length["epochs"] = min(length["epochs"], trainer.max_epochs - 1)
     return length

@@ -69,7 +69,7 @@ class _Pieces(IterableDataset[_Piece]):
                 yield _Piece([], taken, is_last=False)
 
 
-def _unchanged(piece: _Piece) -> _Piece:
+def _unchanged(piece: Any) -> Any:
     return piece
 
 
