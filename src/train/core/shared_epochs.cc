@@ -73,9 +73,8 @@ void SharedEpochs::keep_account(OwnState &own) const {
 Status SharedEpochs::read_account(const OwnState &own, std::vector<std::uint64_t> &words) const {
     if (!share_) return {};
     if (!own.has("samples"))
-        return invalid(
-            "its run does not share epochs. Continue that run as it began, such as with total_steps or "
-            "share_epochs=False, or load only its model");
+        return invalid("its run does not share epochs. Continue that run as it began, such as with total_steps or "
+                       "share_epochs=False, or load only its model");
     const std::size_t bytes = own.parts.at("samples").bytes;
     words.resize(std::min(bytes / sizeof(std::uint64_t), SampleAccount::kMostWords));
     PCCL_TRY(own.get_buffer("samples", words.data(), 0, words.size() * sizeof(std::uint64_t)));
