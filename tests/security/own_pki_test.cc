@@ -59,7 +59,8 @@ TEST_F(OwnPki, PeersWithoutAValidCertificateAreRefused) {
     const Json outsider = try_to_join(settings("outsider", master_ca));
     EXPECT_TRUE(has_code(outsider, pcclMasterConnectionFailed));
     EXPECT_THAT(outsider.at("error").get<std::string>(), HasSubstr("refused the handshake"));
-    EXPECT_EQ(count(master.log(), "the certificate is refused"), 1u) << master.log();
+    // The master logs the refusal after it has sent the alert.
+    EXPECT_TRUE(await([&] { return count(master.log(), "the certificate is refused") == 1; })) << master.log();
 
     const std::string other = write("other", tls::own_certificate("IP:127.0.0.1"));
     const Json distrustful = try_to_join(settings("peer", other));
