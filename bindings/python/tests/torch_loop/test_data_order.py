@@ -121,7 +121,7 @@ def test_endless_sampler_that_sets_a_seed_gives_peers_other_batches(seed, draw):
 
 def test_iterator_from_before_the_join_gives_a_warning():
     batches = iter(loader := data.DataLoader(range(8), 2))
-    (place := DataPlace([loader], True)).begin(1, None, resumes=False)
+    (place := DataPlace([loader], True)).begin(1, resumes=False)
     next(batches)
     with pytest.warns(UserWarning, match="same data"):
         place.check_use()
@@ -139,7 +139,7 @@ def test_batches_have_the_epochs_and_the_place_of_the_run(kind, varies, step):
     for epoch in range(3):
         sampler.set_epoch(epoch)
         expected += sampler
-    (place := DataPlace([kind(range(10), 2, sampler=sampler)], varies)).begin(0, None, resumes=False)
+    (place := DataPlace([kind(range(10), 2, sampler=sampler)], varies)).begin(0, resumes=False)
     place.follow_run(step)
     assert torch.cat(list(itertools.islice(place.batches(lambda: False), 15 - step))).tolist() == expected[2 * step :]
 

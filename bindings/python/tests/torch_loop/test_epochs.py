@@ -15,6 +15,7 @@ import pytest
 import torch
 from pccl.torch import DiLoCo, Participant
 from pccl.torch._checkpoint import _command
+from streams import Plain
 from torch import nn
 from torch.optim import lr_scheduler
 from torch.utils import data
@@ -279,7 +280,7 @@ def test_other_data_is_refused_with_both_lengths(master):
 @pytest.mark.parametrize(
     ("settings", "words"),
     [
-        ({"loader": data.DataLoader(data.ChainDataset([]))}, "a stream .* Use total_steps"),
+        ({"loader": data.DataLoader(Plain(4))}, "a stream .* Give the run max_steps"),
         ({"method": DiLoCo}, "DiLoCo cannot share epochs. Use AutoDiLoCo"),
         ({"total_steps": 5}, "both epochs and total_steps"),
         ({"loader": None}, "needs one DataLoader"),
