@@ -54,7 +54,7 @@ CHECKS = """
 TRAINS = f"""
     import sys; sys.path[:0] = {IMPORT_PATH!r}
     import standin; standin.load()
-    from pccl.torch import _gpu_trial
+    from pccl.torch._trainer import _gpu_trial
     _gpu_trial.main()
 """
 
