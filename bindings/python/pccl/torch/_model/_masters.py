@@ -198,7 +198,8 @@ class Watch:
     # An average is lost if the distance to `before` + u is below this share of the distance to `after` + u. A step of an optimizer without
     # masters does not get that near, unless it converges at once.
     _NEAR = 0.4
-    # By chance, n elements get within a share s with a probability of about s**n. So few elements must be nearer, to reach this one.
+    # Pure chance brings n elements within a share s of a given point with a probability of about s**n. With few elements, the
+    # check therefore uses a smaller share than _NEAR, which keeps that probability below this value.
     _CHANCE = 1e-8
 
     def __init__(self, mirrors: list[Mirror]) -> None:
