@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from typing import Any, NamedTuple
 
 from torch.utils.data import DataLoader, IterableDataset
@@ -43,10 +44,11 @@ def open_stream(loader: Any, calls: LoopCalls, readers: Readers, is_common: bool
     base = getattr(loader, "base_dataloader", loader)
     ranks = readers.place()[1]
     splits_batches = ranks > 1 and getattr(loader, "split_batches", False)
+    is_dispatched = isinstance(loader, getattr(sys.modules.get("accelerate.data_loader"), "DataLoaderDispatcher", ()))
 
     def is_one_stream(samples: Samples) -> bool:
         first, *others = readers.gather(samples)
-        return type(loader).__name__ == "DataLoaderDispatcher" or not any(differing_field(first, other) for other in others)
+        return is_dispatched or not any(differing_field(first, other) for other in others)
 
     shards = shards_of(base.dataset, ranks) if is_common and not splits_batches else None
     if all(readers.gather(shards is not None)) and shards and is_one_stream(samples := shards.probe()):

@@ -11,6 +11,7 @@ import importlib
 import itertools
 import os
 import random
+import sys
 from collections.abc import Iterator
 from typing import Any
 
@@ -45,7 +46,8 @@ def _steps_below(step: Any) -> Iterator[Any]:
 
 
 def _steps_of(dataset: Any) -> list[Any]:
-    return list(_steps_below(dataset._ex_iterable)) if hasattr(dataset, "_ex_iterable") else []
+    is_of_datasets = isinstance(dataset, getattr(sys.modules.get("datasets"), "IterableDataset", ()))
+    return list(_steps_below(dataset._ex_iterable)) if is_of_datasets else []
 
 
 def _kind(step: Any) -> str:
