@@ -299,9 +299,7 @@ def test_error_says_what_the_setting_needs(master, settings, words):
         Participant(nn.Linear(2, 2), master=master, **{"loader": data.DataLoader([1]), "epochs": 1} | settings)
 
 
-def test_program_can_have_an_attribute_of_that_name(master):
+def test_ends_step_needs_an_accumulation(master):
     peer = Participant(nn.Linear(2, 2), master=master)
     with pytest.raises(AttributeError, match="Pass accumulation="):
         peer.ends_step  # noqa: B018
-    peer.accumulation = 3
-    assert peer.accumulation == 3

@@ -96,11 +96,11 @@ def test_newcomer_catches_up_and_a_checkpoint_resumes(master):
 
     def watch(peer):
         steps.append(peer.steps)
-        peer.total_steps = peer.steps + 1 if states else None
+        peer._loop._total_steps = peer.steps + 1 if states else None
 
     def save(peer):
         states.append(peer.state_dict())
-        peer.total_steps = 0
+        peer._loop._total_steps = 0
 
     def newcomer():
         until(lambda: len(steps) > 30)

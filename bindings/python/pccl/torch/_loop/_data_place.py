@@ -36,8 +36,6 @@ class DataPlace:
         """The data order and the random states from a loaded checkpoint. They are kept until the resumed epoch begins."""
         self.stream = 0
         """The number that the run gives this peer at the join. It selects the peer's data order and random numbers."""
-        self._stream = 0
-        """The number that actually selects the data order: `stream` if the peer varies its data, and otherwise 0."""
         self.per_step = 1
         """The number of batches in one optimizer step."""
         self.position = (0, 0)
@@ -71,12 +69,11 @@ class DataPlace:
 
         `stream` is the number that selects both. `resumes` is true if it is the number from the peer's checkpoint, so that both
         continue from there."""
-        self._stream = stream if self.varies else 0
         self.stream = stream
         self._was_loaded = bool(self.saved)
         if not resumes:
             self.saved = {}
-            if self._stream or (self._was_loaded and not self.loaders):
+            if (self.varies and stream) or (self._was_loaded and not self.loaders):
                 self.set_random = functools.partial(_random.vary, stream)
         elif "random" in self.saved and not self.is_redrawn:
             self.set_random = functools.partial(_random.restore, self.saved["random"])
@@ -95,7 +92,7 @@ class DataPlace:
         self.loaders = loaders
         states = self.saved.get("orders", [])
         if self.varies or needs_orders or self.orders or states:
-            self.orders = [DataOrder(loader, self._stream, self.per_step, step) for loader in loaders]
+            self.orders = [DataOrder(loader, self.stream if self.varies else 0, self.per_step, step) for loader in loaders]
         for order, state in zip(self.orders, states, strict=False):
             order.load_state_dict(state)
         self._batch_samples = None

@@ -212,15 +212,6 @@ class Loop:
             for one in (self._rates, self._pacer.updates, self._data):
                 one.close()
 
-    def override(self, name: str, value: Any) -> None:
-        """Applies an assignment that the user's program has made to an attribute of its `Participant`, such as `steps`."""
-        if name == "in_run":
-            self._life = self._life.after(Event.JOIN).after(Event.SETTLE if value else Event.STOP)
-        elif name == "stream":
-            self._data.stream = value
-        else:
-            vars(self)[f"_{name}"] = value
-
     def every(self, interval: int) -> bool:
         if is_due := self._span[1] // interval > self._span[0] // interval:
             self._due.add(interval)

@@ -93,34 +93,6 @@ def check_method(method: Any, settings: Iterable[str], counts_samples: bool) -> 
     return method  # type: ignore[no-any-return]
 
 
-def _of_loop(name: str, read: Callable[[Participant], Any]) -> Any:
-    """Returns a property that forwards the attribute `name` of a `Participant` to its `Loop`.
-
-    Until the loop exists, the value is stored in the instance, because a subclass can set the attribute before it calls the
-    constructor."""
-
-    def write(peer: Participant, value: Any) -> None:
-        peer._loop.override(name, value) if "_loop" in vars(peer) else vars(peer).update({name: value})
-
-    return property(lambda peer: read(peer) if "_loop" in vars(peer) else vars(peer).get(name), write)
-
-
-class _Computed:
-    """A computed attribute like `property`, except that a subclass can still assign an instance attribute of the same name."""
-
-    def __init__(self, read: Callable[[Participant], Any]) -> None:
-        self._read = read
-
-    def __get__(self, peer: Participant | None, kind: type | None = None) -> Any:
-        return self if peer is None else self._read(peer)
-
-
-def _stated_accumulation(peer: Participant) -> Accumulation:
-    if not peer._division.stated:
-        raise AttributeError("this participant has no accumulation. Pass accumulation= and epochs= to Participant")
-    return peer._division
-
-
 class Participant:
     """Connects a training loop to a run. The loop gets the run's step, learning rate and final model, and batches of its own.
 
@@ -163,22 +135,6 @@ class Participant:
                 evaluate(model)
     """
 
-    steps: int = _of_loop("steps", lambda peer: peer._loop.position.step)
-    """The run's step: the number of inner steps that it has made. With `epochs`, it is the number of steps that this program
-    would need on its own for the work that the run has done."""
-    stream: int = _of_loop("stream", lambda peer: peer._loop_parts.data.stream)
-    """A number that differs between the peers, and seeds this peer's order of the data. A checkpoint preserves it."""
-    total_steps: int | None = _of_loop("total_steps", lambda peer: peer._loop.total_steps)
-    in_run: bool = _of_loop("in_run", lambda peer: peer._loop.life.in_run)
-    accumulation = _Computed(lambda peer: _stated_accumulation(peer).read_size())
-    """The number of batches in the optimizer step to which the latest batch from `batches` belongs. Divide that batch's loss by
-    it."""
-    ends_step = _Computed(lambda peer: _stated_accumulation(peer).ends_step)
-    """Whether the latest batch from `batches` completes an optimizer step, so that the optimizer's step and `step` must
-    follow."""
-    missed_epoch = _Computed(lambda peer: bool((shared := peer._loop_parts.shared) and shared.has_missed_epoch))
-    """Whether the run has moved past the current epoch of the loop over `epochs` without this peer, as during an outage. The
-    model is then not the one from the end of this epoch, so do not save or report it under this epoch's number."""
     _ends_program = True
     """Whether `finish` raises `Unfinished`. A `with` block and a framework's callback do that at their own end."""
 
@@ -514,6 +470,48 @@ class Participant:
                 self.method.communicator.publish(**{name: (value := float(value.detach() if torch.is_tensor(value) else value))})
                 if name == "loss":
                     self.method._program.loss = value
+
+    @property
+    def steps(self) -> int:
+        """The run's step: the number of inner steps that it has made. With `epochs`, it is the number of steps that this program
+        would need on its own for the work that the run has done."""
+        return self._loop.position.step
+
+    @property
+    def stream(self) -> int:
+        """A number that differs between the peers, and seeds this peer's order of the data. A checkpoint preserves it."""
+        return self._loop_parts.data.stream
+
+    @property
+    def total_steps(self) -> int | None:
+        return self._loop.total_steps
+
+    @property
+    def in_run(self) -> bool:
+        return self._loop.life.in_run
+
+    @property
+    def accumulation(self) -> int:
+        """The number of batches in the optimizer step to which the latest batch from `batches` belongs. Divide that batch's loss
+        by it."""
+        return self._stated_accumulation().read_size()
+
+    @property
+    def ends_step(self) -> bool:
+        """Whether the latest batch from `batches` completes an optimizer step, so that the optimizer's step and `step` must
+        follow."""
+        return self._stated_accumulation().ends_step
+
+    def _stated_accumulation(self) -> Accumulation:
+        if not self._division.stated:
+            raise AttributeError("this participant has no accumulation. Pass accumulation= and epochs= to Participant")
+        return self._division
+
+    @property
+    def missed_epoch(self) -> bool:
+        """Whether the run has moved past the current epoch of the loop over `epochs` without this peer, as during an outage. The
+        model is then not the one from the end of this epoch, so do not save or report it under this epoch's number."""
+        return bool((shared := self._loop_parts.shared) and shared.has_missed_epoch)
 
     @property
     def status(self) -> TrainerStatus:
