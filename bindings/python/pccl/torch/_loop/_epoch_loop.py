@@ -431,7 +431,7 @@ class EpochLoop(Loop):
         if self._calls.phase is Phase.MADE:
             raise RuntimeError("this participant has no batches yet: it has not joined. Use it in a `with` block")
 
-    def batches(self, is_done: Callable[[], bool]) -> Iterator[Any]:
+    def batches(self) -> Iterator[Any]:
         self._check_joined()
         if self._life.place is Place.RUN_THROUGH:
             warnings.warn(

@@ -223,8 +223,8 @@ class Loop:
         With shared epochs, it waits for one or for the epoch's end."""
         return not self.done
 
-    def batches(self, is_done: Callable[[], bool]) -> Iterator[Any]:
-        return self._data.batches(is_done)
+    def batches(self) -> Iterator[Any]:
+        return self._data.batches(lambda: self.done)
 
     def epochs(self) -> Iterator[int]:
         raise TypeError("this participant has no epochs. Pass epochs= and loader= to Participant")

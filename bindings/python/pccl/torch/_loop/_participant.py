@@ -546,7 +546,7 @@ class Participant:
         """Yields the loader's batches, epoch after epoch, until `done`.
 
         After `load_state_dict`, they continue where they were. Within a loop over `epochs`, they end with the epoch."""
-        yield from self._loop.batches(lambda: self.done)
+        yield from self._loop.batches()
 
     def shards[T](self, items: Sequence[T]) -> Iterator[T]:
         """Yields this machine's next item of a list, such as the name of a file, until `done`. It needs `max_steps`.
@@ -602,7 +602,7 @@ class Participant:
         if not self.in_run:
             return
         try:
-            self._loop.finish(early_stop, lambda: self._state.before_finish(keep_state, self.state_dict))
+            self._loop.finish(early_stop, lambda: self._state.before_finish(keep_state))
         except BaseException:
             self.leave()
             raise

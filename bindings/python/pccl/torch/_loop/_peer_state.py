@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import dataclasses
 import warnings
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Any
 
 from .._model import _dcp
@@ -129,12 +129,12 @@ class PeerState:
         if "iterates" in state and not self._loaded_run.get("has_ended"):
             final.guess(state.get("final", "{}"))
 
-    def before_finish(self, keeps: bool, save: Callable[[], dict[str, Any]]) -> None:
+    def before_finish(self, keeps: bool) -> None:
         if (island := self._island) is not None and island.replicas > 1:
             self._final.share(island)
         if keeps or self._final or (self._method.status.run_finished and not self._program.directory):
             # A schedule-free optimizer's parameter copies are kept too: its own checkpoint will have them as after the average.
-            self._kept = save() | {"iterates": [one.clone() for one in self._iterates.copies()]}
+            self._kept = self.save() | {"iterates": [one.clone() for one in self._iterates.copies()]}
 
     def after_finish(self) -> None:
         loop = self._loop
