@@ -28,35 +28,23 @@ _NOT_BY_PROCESS = ("method", "run", "final_values", "by_process")
 """The keys of the state that need no copy per process. Within their values, each process already uses keys of its own."""
 
 
+@dataclasses.dataclass(eq=False, repr=False)
 class PeerState:
     """Implements `Participant.state_dict` and `Participant.load_state_dict`."""
 
-    def __init__(
-        self,
-        loop: Loop,
-        method: Trainer,
-        calls: RunCalls,
-        island: Island | None,
-        model: Model,
-        program: ProgramState,
-        iterates: Iterates,
-        final: FinalModel,
-        registered: Registered,
-        shares_epochs: bool,
-    ) -> None:
-        self._loop = loop
-        self._method = method
-        self._calls = calls
-        self._island = island
-        self._model = model
-        self._program = program
-        self._iterates = iterates
-        self._final = final
-        self._registered = registered
-        self._shares_epochs = shares_epochs
-        self._kept: dict[str, Any] | None = None
-        """The state from just before the run's last average, which `save` returns after the end. It is None if none was kept."""
-        self._loaded_run: dict[str, Any] = {}
+    _loop: Loop
+    _method: Trainer
+    _calls: RunCalls
+    _island: Island | None
+    _model: Model
+    _program: ProgramState
+    _iterates: Iterates
+    _final: FinalModel
+    _registered: Registered
+    shares_epochs: bool
+    _kept: dict[str, Any] | None = None
+    """The state from just before the run's last average, which `save` returns after the end. It is None if none was kept."""
+    _loaded_run: dict[str, Any] = dataclasses.field(default_factory=dict)
 
     def save(self) -> dict[str, Any]:
         state = dict(self._kept or self._present())
@@ -94,7 +82,7 @@ class PeerState:
             )
         if "method" not in state:
             raise ValueError("the state cannot be loaded: it lacks the key 'method'. Pass the complete result of state_dict")
-        position = count_of(state, self._shares_epochs)
+        position = count_of(state, self.shares_epochs)
         # Release 2.2.0 also gave frozen tensors an outer state, which holds their initial values. They are called dormant.
         dormant = set(state.get("dormant", self._model.expected if state.get("covers_optimizers") else ()))
         self._model.dormant_in_checkpoint = frozenset(dormant)
