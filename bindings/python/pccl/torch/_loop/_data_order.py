@@ -48,9 +48,14 @@ def length_of(source: Any) -> int | None:
         return None
 
 
+def base_loader(loader: Any) -> Any:
+    """Returns the real DataLoader of a loader that Accelerate has prepared, and any other loader itself."""
+    return getattr(loader, "base_dataloader", loader)
+
+
 def batch_samples(loader: Any) -> float:
     """Returns the mean number of samples per batch in this process, or 0 if the loader does not reveal it."""
-    loader = getattr(loader, "base_dataloader", loader)
+    loader = base_loader(loader)
     source = getattr(loader, "batch_sampler", None)
     parts = getattr(source, "num_processes", 1)
     if isinstance(size := getattr(loader, "batch_size", None) or getattr(source, "batch_size", None), int):
@@ -272,14 +277,14 @@ def _proxy_of(turn: _Turn) -> _Proxy:
 
 def restores_place(loader: Any) -> bool:
     """Returns whether the loader saves and restores its own position, as torchdata's StatefulDataLoader does."""
-    return hasattr(getattr(loader, "base_dataloader", loader), "load_state_dict")
+    return hasattr(base_loader(loader), "load_state_dict")
 
 
 def is_plain(loader: Any) -> bool:
     """Returns whether `loader` is an ordinary DataLoader that has created its batch sampler itself.
 
     A proxy can then replace that batch sampler without touching any object of the user's program."""
-    loader = getattr(loader, "base_dataloader", loader)
+    loader = base_loader(loader)
     return type(loader) is DataLoader and loader.batch_size is not None and not isinstance(loader.dataset, IterableDataset)
 
 
@@ -291,8 +296,7 @@ class DataOrder:
     a proxy already keeps the order that it has drawn."""
 
     def __init__(self, loader: Any, stream: int, per_step: int = 1, step: int = 0) -> None:
-        # Accelerate wraps the real DataLoader in `base_dataloader`.
-        loader = getattr(loader, "base_dataloader", loader)
+        loader = base_loader(loader)
         self._loader = loader
         self.turn: _Turn | None = None
         self._states: list[torch.Tensor] = []

@@ -22,6 +22,7 @@ from .._trainer._readers import Readers
 from .._trainer._record import Phase, Position, StopCause, WeightUnit
 from .._trainer._trainer import TrainerStatus
 from ._data_check import change_since, describe_data, difference_of_subsets, hash_of
+from ._data_order import base_loader
 from ._life import Event, Place
 from ._loop_state import Loop
 from ._parts import Parts, Stepping
@@ -162,7 +163,7 @@ class EpochLoop(Loop):
 
     def _hash_data(self) -> int:
         if not self._data_seen:
-            loader = getattr(self._shared.loader, "base_dataloader", self._shared.loader)
+            loader = base_loader(self._shared.loader)
             self._data_seen = describe_data(loader)
             if self._shared.stream:
                 self._samples = self._shared.stream.samples

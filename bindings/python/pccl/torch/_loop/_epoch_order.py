@@ -23,7 +23,7 @@ from torch.utils.data import BatchSampler, DistributedSampler, IterableDataset, 
 
 from .._base._launcher import of_sharing
 from . import _random
-from ._data_order import length_of
+from ._data_order import base_loader, length_of
 
 _COMPARED = 1000
 """How many items at the beginning of an epoch's order enter the fingerprint by which peers compare their orders."""
@@ -184,8 +184,7 @@ class EpochOrder:
 
         This process is number `rank` of the `ranks` processes that can read different batches. `of_readers` gathers one value
         from each of those. With `most_batches`, an epoch has only the beginning of its order."""
-        # Accelerate wraps the real DataLoader in `base_dataloader`.
-        base = getattr(loader, "base_dataloader", loader)
+        base = base_loader(loader)
         if isinstance(base.dataset, IterableDataset) or length_of(loader) is None:
             raise _refuse("the loader has no indices or no length", "Pass a DataLoader of the stream itself, and max_steps")
         given: Any = base.sampler if base.batch_sampler is None else base.batch_sampler

@@ -15,6 +15,7 @@ import torch
 
 from .._base._termination import begin_worker, is_under_runner
 from .._base._torch_private import forget_workers, resume_prefetching
+from ._data_order import base_loader
 
 
 def on_device(loader: Any, batch: Any) -> Any:
@@ -54,12 +55,10 @@ class Prefetcher:
     def __init__(self, loader: Any) -> None:
         self._given = loader
         self._requests = _Requests()
-        # Accelerate wraps the real DataLoader in `base_dataloader`.
-        base = getattr(loader, "base_dataloader", loader)
-        self._base = base
-        self._loader = object.__new__(type(base))
+        self._base = base_loader(loader)
+        self._loader = object.__new__(type(self._base))
         self._batches: Iterator[Any] | None = None
-        self.depth: int = base.num_workers * (base.prefetch_factor or 0)
+        self.depth: int = self._base.num_workers * (self._base.prefetch_factor or 0)
         """The number of batches that the loader's workers prefetch."""
 
     def _begin(self) -> Iterator[Any]:

@@ -8,14 +8,9 @@ from typing import Any
 from torch.utils.data import DataLoader
 
 from .._base._launcher import of_sharing
-from ._data_order import length_of
+from ._data_order import base_loader, length_of
 
 _MOST_LAYERS = 3
-
-
-def _is_loader(thing: Any) -> bool:
-    # Accelerate wraps the real DataLoader in `base_dataloader`.
-    return isinstance(getattr(thing, "base_dataloader", thing), DataLoader)
 
 
 def _holders(wrapper: Any, layers: int) -> Iterator[tuple[Any, str]]:
@@ -55,10 +50,11 @@ class WrappedLoader:
         self.inner = self._given
         self._waiting: list[Any] = []
         self._batches: Iterator[Any] = iter(())
-        self._places = [] if _is_loader(self.inner) else list(_holders(given, _MOST_LAYERS))
+        is_loader = isinstance(base_loader(self.inner), DataLoader)
+        self._places = [] if is_loader else list(_holders(given, _MOST_LAYERS))
         """The objects and attribute names under which the wrapper holds its DataLoader. The list is empty if there is no
         wrapper."""
-        if not _is_loader(self.inner):
+        if not is_loader:
             if len({id(getattr(*place)) for place in self._places}) != 1:
                 raise self._refusal("is no DataLoader, and does not hold exactly one")
             self.inner = getattr(*self._places[0])
