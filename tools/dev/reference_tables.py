@@ -172,15 +172,17 @@ class Setting(NamedTuple):
 
 
 def methods_of(root: pathlib.Path) -> dict[str, dict[str, str]]:
-    """Returns the arguments of each method, with the common ones behind its own."""
+    """Returns the arguments of each method: its own, and those of the group of common settings that it names."""
     nodes = ast.parse((root / PACKAGE / "torch/_trainer/_common_settings.py").read_text()).body
     table = next(node.value for node in nodes if isinstance(node, ast.AnnAssign) and isinstance(node.value, ast.Dict))
     common = {ast.literal_eval(key): ast.unparse(value) for key, value in zip(table.keys, table.values, strict=True) if key}
-    of_model = next(ast.unparse(node) for node in nodes if isinstance(node, ast.ClassDef))
-    return {
-        method: own | {name: default for name, default in common.items() if method != "Local" or f" {name}:" in of_model}
-        for method, own in signatures(root / PACKAGE / "torch/_trainer/_methods.py").items()
-    }
+    groups: dict[str, dict[str, str]] = {"TypedDict": {}}
+    for kind in (node for node in nodes if isinstance(node, ast.ClassDef)):
+        names = [ast.unparse(node.target) for node in kind.body if isinstance(node, ast.AnnAssign)]
+        groups[kind.name] = groups[ast.unparse(kind.bases[0])] | {name: common[name] for name in names}
+    module = root / PACKAGE / "torch/_trainer/_methods.py"
+    named = re.findall(r"Unpack\[(\w+)\]", module.read_text())
+    return {method: own | groups[group] for (method, own), group in zip(signatures(module).items(), named, strict=True)}
 
 
 def settings_of(root: pathlib.Path) -> dict[str, Setting]:

@@ -22,6 +22,7 @@ tables: Any = importlib.util.module_from_spec(_spec)
 _spec.loader.exec_module(tables)
 
 SETTINGS, METHODS = f"{tables.PACKAGE}/torch/_base/_settings.py", f"{tables.PACKAGE}/torch/_trainer/_methods.py"
+COMMON = f"{tables.PACKAGE}/torch/_trainer/_common_settings.py"
 METHOD_NUMBERS = {
     "Local": 0, "DiLoCo": 1, "AsyncDiLoCo": 2, "EagerDiLoCo": 3, "StreamingDiLoCo": 4, "CO2": 5, "Gossip": 6, "PushSum": 7,
     "SparseLoCo": 8, "AutoDiLoCo": 9,
@@ -99,7 +100,8 @@ def copy(tmp_path_factory: pytest.TempPathFactory) -> pathlib.Path:
         ("include/pccl/train.h", "float mixing;", "float mixing; int added;", "field added of pcclTrainerConfig_t has no"),
         (SETTINGS, '"sparse_keep"', '"keep"', "pcclTrainerConfig_t has no field keep"),
         (SETTINGS, '"reduce->algorithm"', '"reduce->method"', "pcclTrainerConfig_t has no field reduce->method"),
-        (METHODS, "grace_s: float = 1.0", "grace_s: float = 2.0", "DiLoCo: grace_ms is 1000 in the library, not 2000"),
+        (METHODS, "sync_every: int = 30", "sync_every: int = 31", "SparseLoCo: sync_every is 30 in the library, not 31"),
+        (COMMON, '"grace_s": 1.0', '"grace_s": 2.0', "DiLoCo: grace_ms is 1000 in the library, not 2000"),
     ],
 )
 def test_difference_is_found(copy: pathlib.Path, file: str, old: str, new: str, finding: str) -> None:

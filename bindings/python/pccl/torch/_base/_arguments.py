@@ -73,8 +73,8 @@ def check_dense(tensor: torch.Tensor, name: str) -> None:
 
 
 def library_settings(settings: dict[str, Any]) -> dict[str, Any]:
-    """Converts a method's settings to the names and units of pcclTrainerConfig_t. Leaves out those that are None, so that the library uses its defaults."""
-    return {SETTINGS[name].c_name: _setting(name, value) for name, value in settings.items() if value is not None}
+    """Converts a method's settings to the names and units of pcclTrainerConfig_t. Leaves out those without a field, and those that are None, so that the library uses its defaults."""
+    return {SETTINGS[name].c_name: _setting(name, value) for name, value in settings.items() if SETTINGS[name].c_name and value is not None}
 
 
 def _setting(name: str, value: Any) -> Any:

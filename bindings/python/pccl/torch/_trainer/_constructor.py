@@ -5,12 +5,12 @@ from __future__ import annotations
 import difflib
 import functools
 import inspect
-from typing import Any
+from typing import Any, get_args, get_type_hints
 
 from ..._arguments import parse_enum
 from ..._enums import Method, OuterOptimizer
 from .._base._settings import SETTINGS, with_documented_settings
-from ._common_settings import DEFAULTS, ModelSettings, RunSettings
+from ._common_settings import DEFAULTS
 from ._trainer import Trainer
 
 _OUTER_SETTINGS = "outer_lr", "outer_momentum", "mixing", "error_decay", "penalty", "penalty_mode", "clip_momentum"
@@ -35,15 +35,14 @@ def _check_optimizer(method: type[Trainer], given: Any) -> None:
         )
 
 
-def _signature_of(method: type[Trainer]) -> inspect.Signature:
-    """Returns the signature of the method's constructor, in which each common setting is a parameter of its own."""
-    *own, _ = (signature := inspect.signature(method.__init__)).parameters.values()
-    types = (ModelSettings if method._TRAITS.is_local else RunSettings).__annotations__
+def _signature_of(method: type[Trainer], shared: dict[str, Any]) -> inspect.Signature:
+    """Returns the signature of the method's constructor, in which each of the `shared` settings is a parameter of its own."""
+    instance, *own, _ = (signature := inspect.signature(method.__init__)).parameters.values()
     common = [
         inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=DEFAULTS[name], annotation=kind.__forward_arg__)
-        for name, kind in types.items()
+        for name, kind in shared.items()
     ]
-    return signature.replace(parameters=own + common)
+    return signature.replace(parameters=[instance, *sorted(own + common, key=lambda one: list(SETTINGS).index(one.name))])
 
 
 def training_method[M: Trainer](method: type[M]) -> type[M]:
@@ -51,8 +50,9 @@ def training_method[M: Trainer](method: type[M]) -> type[M]:
 
     A setting whose value is None counts as not given. If the program has chosen no outer optimizer, it gets "auto"."""
     construct = method.__init__
-    signature = _signature_of(method)
-    defaults = {name: value for name, value in DEFAULTS.items() if name in signature.parameters}
+    [group] = get_args(get_type_hints(construct)["common"])
+    signature = _signature_of(method, group.__annotations__)
+    defaults = {name: DEFAULTS[name] for name in group.__annotations__}
     foreign = SETTINGS.keys() - signature.parameters.keys()
 
     @functools.wraps(construct)

@@ -1,6 +1,6 @@
 """The training methods, a class each.
 
-A class lists the settings that its method uses besides those of _common_settings.py; their defaults are the library's. _settings.py describes the settings.
+A class names its group of _common_settings.py, and lists the other settings that its method uses; their defaults are the library's. _settings.py describes the settings.
 
 test_trainer_arguments.py compares the defaults with the library's.
 An argument that is an enumeration takes the name of a member.
@@ -8,16 +8,14 @@ An argument that is an enumeration takes the name of a member.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Optional, Unpack
+from typing import Optional, Unpack
 
 from ..._arguments import seconds
 from ..._closing import keywords_of
-from ..._descriptors import QuantizationOptions
 from ..._enums import (
     DeviceType,
     Fragments,
     Graph,
-    LossPolicy,
     Mean,
     Merge,
     Method,
@@ -25,18 +23,14 @@ from ..._enums import (
     OuterOptimizer,
     Partners,
     Penalty,
-    ReduceAlgorithm,
     Variance,
 )
 from .._base._arguments import Parameters
-from ._common_settings import ModelSettings, RunSettings
+from .._model._layouts._island import Island
+from ._common_settings import DenseSettings, ModelSettings, RoundSettings, RunSettings, WeightedSettings
 from ._constructor import training_method
 from ._traits import Traits
-from ._trainer import Trainer, TrainerStatus, trainer_arguments
-
-if TYPE_CHECKING:
-    from ..._communicator import Communicator
-    from .._model._layouts._island import Island
+from ._trainer import Trainer, TrainerStatus
 
 __all__: list[str] = [
     "CO2", "AsyncDiLoCo", "AutoDiLoCo", "DiLoCo", "EagerDiLoCo", "Gossip", "Local", "PushSum", "SparseLoCo", "StreamingDiLoCo",
@@ -55,11 +49,10 @@ class Local(Trainer):
         self,
         parameters: Parameters,
         *,
-        communicator: Optional[Communicator] = None,
         island: Optional[Island] = None,
         **common: Unpack[ModelSettings],
     ) -> None:
-        super().__init__(**trainer_arguments(keywords_of(locals())))
+        super().__init__(**keywords_of(locals()))
 
 
 @training_method
@@ -84,13 +77,12 @@ class AutoDiLoCo(Trainer):
         self,
         parameters: Parameters,
         *,
-        communicator: Optional[Communicator] = None,
         island: Optional[Island] = None,
         outer_state_device: DeviceType | str = DeviceType.CPU,
         max_gb_per_hour: float = 0.0,
         **common: Unpack[RunSettings],
     ) -> None:
-        super().__init__(**trainer_arguments(keywords_of(locals())), outer_optimizer=OuterOptimizer.AUTO)
+        super().__init__(**keywords_of(locals()), outer_optimizer=OuterOptimizer.AUTO)
 
     def synchronize(self, *, timeout: float | None = None) -> TrainerStatus:
         """Gives the model the run's parameters and buffers, for an evaluation. Blocks for the averages of one round.
@@ -111,27 +103,14 @@ class DiLoCo(Trainer):
         self,
         parameters: Parameters,
         *,
-        communicator: Optional[Communicator] = None,
-        island: Optional[Island] = None,
         sync_every: int = 100,
         outer_lr: float = 0.7,
         outer_momentum: float = 0.9,
-        outer_optimizer: OuterOptimizer | str | None = None,
-        weighted: bool = False,
-        round_s: float = 0.0,
-        quorum: int = 0,
-        grace_s: float = 1.0,
-        communication_share: float = 0.0,
         sharded: bool = False,
-        quantization: QuantizationOptions | None = None,
-        error_feedback: bool = False,
-        error_feedback_decay: float = 1.0,
-        algorithm: ReduceAlgorithm | str = ReduceAlgorithm.AUTO,
-        on_peer_loss: LossPolicy | str = LossPolicy.RETRY,
         outer_state_device: DeviceType | str = DeviceType.CPU,
-        **common: Unpack[RunSettings],
+        **common: Unpack[WeightedSettings],
     ) -> None:
-        super().__init__(**trainer_arguments(keywords_of(locals())))
+        super().__init__(**keywords_of(locals()))
 
 
 @training_method
@@ -145,23 +124,18 @@ class SparseLoCo(Trainer):
         self,
         parameters: Parameters,
         *,
-        communicator: Optional[Communicator] = None,
-        island: Optional[Island] = None,
         sync_every: int = 30,
         outer_lr: float = 1.0,
         outer_momentum: float = 0.0,
-        outer_optimizer: OuterOptimizer | str | None = None,
         keep: int = 64,
         value_bits: int = 2,
         error_decay: float = 0.95,
         mean: Mean | str = Mean.ALL,
-        quorum: int = 0,
-        grace_s: float = 1.0,
         communication_share: float = 0.0,
         outer_state_device: DeviceType | str = DeviceType.CPU,
-        **common: Unpack[RunSettings],
+        **common: Unpack[RoundSettings],
     ) -> None:
-        super().__init__(**trainer_arguments(keywords_of(locals())))
+        super().__init__(**keywords_of(locals()))
 
 
 @training_method
@@ -176,28 +150,15 @@ class AsyncDiLoCo(Trainer):
         self,
         parameters: Parameters,
         *,
-        communicator: Optional[Communicator] = None,
-        island: Optional[Island] = None,
         sync_every: int = 100,
         outer_lr: float = 0.7,
         outer_momentum: float = 0.0,
-        outer_optimizer: OuterOptimizer | str | None = None,
         newcomers: Newcomers | str = Newcomers.DRAIN,
-        weighted: bool = False,
-        round_s: float = 0.0,
-        quorum: int = 0,
-        grace_s: float = 1.0,
-        communication_share: float = 0.0,
         sharded: bool = False,
-        quantization: QuantizationOptions | None = None,
-        error_feedback: bool = False,
-        error_feedback_decay: float = 1.0,
-        algorithm: ReduceAlgorithm | str = ReduceAlgorithm.AUTO,
-        on_peer_loss: LossPolicy | str = LossPolicy.RETRY,
         outer_state_device: DeviceType | str = DeviceType.CPU,
-        **common: Unpack[RunSettings],
+        **common: Unpack[WeightedSettings],
     ) -> None:
-        super().__init__(**trainer_arguments(keywords_of(locals())))
+        super().__init__(**keywords_of(locals()))
 
 
 @training_method
@@ -212,27 +173,14 @@ class EagerDiLoCo(Trainer):
         self,
         parameters: Parameters,
         *,
-        communicator: Optional[Communicator] = None,
-        island: Optional[Island] = None,
         sync_every: int = 100,
         outer_lr: float = 0.7,
         outer_momentum: float = 0.0,
-        outer_optimizer: OuterOptimizer | str | None = None,
         newcomers: Newcomers | str = Newcomers.DRAIN,
-        weighted: bool = False,
-        round_s: float = 0.0,
-        quorum: int = 0,
-        grace_s: float = 1.0,
-        communication_share: float = 0.0,
-        quantization: QuantizationOptions | None = None,
-        error_feedback: bool = False,
-        error_feedback_decay: float = 1.0,
-        algorithm: ReduceAlgorithm | str = ReduceAlgorithm.AUTO,
-        on_peer_loss: LossPolicy | str = LossPolicy.RETRY,
         outer_state_device: DeviceType | str = DeviceType.CPU,
-        **common: Unpack[RunSettings],
+        **common: Unpack[WeightedSettings],
     ) -> None:
-        super().__init__(**trainer_arguments(keywords_of(locals())))
+        super().__init__(**keywords_of(locals()))
 
 
 @training_method
@@ -247,27 +195,17 @@ class StreamingDiLoCo(Trainer):
         self,
         parameters: Parameters,
         *,
-        communicator: Optional[Communicator] = None,
-        island: Optional[Island] = None,
         sync_every: int = 100,
         outer_lr: float = 0.4,
         outer_momentum: float = 0.9,
-        outer_optimizer: OuterOptimizer | str | None = None,
         fragments: int = 2,
         fragment_pattern: Fragments | str = Fragments.STRIDED,
         overlap_steps: int = 1,
         mixing: float = 0.5,
-        quorum: int = 0,
-        grace_s: float = 1.0,
-        quantization: QuantizationOptions | None = None,
-        error_feedback: bool = False,
-        error_feedback_decay: float = 1.0,
-        algorithm: ReduceAlgorithm | str = ReduceAlgorithm.AUTO,
-        on_peer_loss: LossPolicy | str = LossPolicy.RETRY,
         outer_state_device: DeviceType | str = DeviceType.CPU,
-        **common: Unpack[RunSettings],
+        **common: Unpack[DenseSettings],
     ) -> None:
-        super().__init__(**trainer_arguments(keywords_of(locals())))
+        super().__init__(**keywords_of(locals()))
 
 
 @training_method
@@ -282,30 +220,17 @@ class CO2(Trainer):
         self,
         parameters: Parameters,
         *,
-        communicator: Optional[Communicator] = None,
-        island: Optional[Island] = None,
         sync_every: int = 100,
         outer_lr: float = 1.0,
         outer_momentum: float = 0.2,
-        outer_optimizer: OuterOptimizer | str | None = None,
         newcomers: Newcomers | str = Newcomers.DRAIN,
         penalty_mode: Penalty | str = Penalty.GAP_AWARE,
         penalty: float = 1.0,
         clip_momentum: float = 0.0,
-        weighted: bool = False,
-        round_s: float = 0.0,
-        quorum: int = 0,
-        grace_s: float = 1.0,
-        communication_share: float = 0.0,
         sharded: bool = False,
-        quantization: QuantizationOptions | None = None,
-        error_feedback: bool = False,
-        error_feedback_decay: float = 1.0,
-        algorithm: ReduceAlgorithm | str = ReduceAlgorithm.AUTO,
-        on_peer_loss: LossPolicy | str = LossPolicy.RETRY,
-        **common: Unpack[RunSettings],
+        **common: Unpack[WeightedSettings],
     ) -> None:
-        super().__init__(**trainer_arguments(keywords_of(locals())))
+        super().__init__(**keywords_of(locals()))
 
 
 @training_method
@@ -321,7 +246,6 @@ class Gossip(Trainer):
         self,
         parameters: Parameters,
         *,
-        communicator: Optional[Communicator] = None,
         sync_every: int = 10,
         outer_optimizer: OuterOptimizer | str | None = None,
         graph: Graph | str = Graph.RANDOM_REGULAR,
@@ -336,7 +260,7 @@ class Gossip(Trainer):
         weigh_by_age: bool = False,
         **common: Unpack[RunSettings],
     ) -> None:
-        super().__init__(**trainer_arguments(keywords_of(locals())))
+        super().__init__(**keywords_of(locals()))
 
 
 @training_method
@@ -351,7 +275,6 @@ class PushSum(Trainer):
         self,
         parameters: Parameters,
         *,
-        communicator: Optional[Communicator] = None,
         sync_every: int = 10,
         graph: Graph | str = Graph.EXPONENTIAL,
         graph_degree: int = 4,
@@ -361,4 +284,4 @@ class PushSum(Trainer):
         exchange_wait_s: float = 10.0,
         **common: Unpack[RunSettings],
     ) -> None:
-        super().__init__(**trainer_arguments(keywords_of(locals())))
+        super().__init__(**keywords_of(locals()))

@@ -7,17 +7,16 @@ import contextvars
 import enum
 import os
 from collections.abc import Callable, Iterator, Mapping, Sized
-from dataclasses import dataclass, fields as fields_of, replace
+from dataclasses import replace
 from types import TracebackType
 from typing import Any, Optional, Self
 
 import torch
 
-from ... import _pccl
 from ..._arguments import OfThisProcess, flag, integer, number, optional_instance, path as path_of, seconds
 from ..._communicator import Communicator
-from ..._descriptors import QuantizationOptions, reduce_spec
-from ..._enums import Attribute, LossPolicy, Method, ReduceAlgorithm, ReduceOp, Result
+from ..._descriptors import reduce_spec
+from ..._enums import Attribute, Method, ReduceOp, Result
 from ..._errors import PCCLError
 from ..._pccl import Setup, StepReport
 from .._base._arguments import Parameters, library_settings
@@ -26,9 +25,10 @@ from .._model._outer_device import outer_state_device
 from .._model._wrapped_names import accept_short_names
 from .._model._layouts._island import Island, IslandError
 from .._model._masters import Masters, hook_of, layers_of, masters_of
-from .._model._model import Additions, Choice, Model
+from .._model._model import Additions, Model
 from ._replicas import FirstReplica, FollowingReplica, LightFollower
 from ._traits import Traits
+from ._common_settings import DEFAULTS, ModelSettings
 from ._context import Context
 from ._record import Phase
 from ._calls import end_if_left
@@ -69,42 +69,8 @@ def _is_connected(communicator: Communicator) -> bool:
     return True
 
 
-@dataclass(frozen=True)
-class ModelOptions:
-    """How a trainer follows the program's model: parameters of every method."""
-
-    share_buffers: Choice
-    share_frozen: bool | str
-    masters: Any
-    find_masters: bool
-    on_parameters_changed: Callable[[], object] | None
-    leave: bool
-
-
-@dataclass(frozen=True)
-class WireOptions:
-    """How averages travel: parameters of the methods that average over all peers."""
-
-    quantization: QuantizationOptions | None = None
-    error_feedback: bool = False
-    algorithm: ReduceAlgorithm | str = ReduceAlgorithm.AUTO
-    on_peer_loss: LossPolicy | str = LossPolicy.RETRY
-    error_feedback_decay: float = 1.0
-
-    def reduce_spec(self) -> _pccl.ReduceSpec:
-        return reduce_spec(
-            ReduceOp.AVG, 0, None, self.quantization, self.error_feedback, self.algorithm, self.on_peer_loss,
-            error_feedback_decay=self.error_feedback_decay, quantization_name="quantization",
-        )
-
-
-def trainer_arguments(keywords: dict[str, Any]) -> dict[str, Any]:
-    """Groups the arguments of a method's constructor into those of Trainer's constructor."""
-    grouped: dict[str, Any] = {"island": None, **keywords, **keywords["common"]}
-    del grouped["common"]
-    for name, kind in (("wire", WireOptions), ("model", ModelOptions)):
-        grouped[name] = kind(**{field.name: grouped.pop(field.name) for field in fields_of(kind) if field.name in grouped})
-    return grouped
+_REDUCE_SETTINGS = "quantization", "error_feedback", "error_feedback_decay", "algorithm", "on_peer_loss"
+"""The settings that the library takes together, as the options of an all-reduce."""
 
 
 _OF_FUNCTION: contextvars.ContextVar[Additions | None] = contextvars.ContextVar("additions", default=None)
@@ -149,28 +115,24 @@ class Trainer(OfThisProcess):
         del trainer._additions
         return trainer
 
-    def __init__(
-        self,
-        parameters: Parameters,
-        communicator: Optional[Communicator],
-        island: Optional[Island],
-        wire: WireOptions,
-        model: ModelOptions,
-        **settings: Any,
-    ) -> None:
+    def __init__(self, parameters: Parameters, common: ModelSettings, **own: Any) -> None:
+        settings: dict[str, Any] = {**own, **common}
+        communicator: Optional[Communicator] = settings.pop("communicator")
+        island: Optional[Island] = settings.pop("island", None)
+        of_reduce = {name: settings.pop(name, DEFAULTS[name]) for name in _REDUCE_SETTINGS}
         optional_instance(communicator, Communicator, "communicator")
         optional_instance(island, Island, "island")
-        flag(model.leave, "leave")
+        flag(common["leave"], "leave")
         if self._METHOD != Method.LOCAL and (communicator is None) == (island is None):
             raise TypeError(f"invalid argument: a trainer needs either a communicator or an island, and {'neither' if island is None else 'both'} was given. Pass one of them")
-        self._model = Model(parameters, model.share_buffers, model.share_frozen, alone=self._METHOD == Method.LOCAL, additions=self._additions or _OF_FUNCTION.get(), by_ranges=self._TRAITS.moves_ranges)
-        self._masters = Masters(self._model.trained, flag(model.find_masters, "find_masters"))
-        if model.masters is not None:
-            only_trained = not isinstance(model.masters, Mapping) and not (isinstance(model.masters, Sized) and len(model.masters) > len(self._model.trained))
+        self._model = Model(parameters, common["share_buffers"], common["share_frozen"], alone=self._METHOD == Method.LOCAL, additions=self._additions or _OF_FUNCTION.get(), by_ranges=self._TRAITS.moves_ranges)
+        self._masters = Masters(self._model.trained, flag(common["find_masters"], "find_masters"))
+        if (masters := common["masters"]) is not None:
+            only_trained = not isinstance(masters, Mapping) and not (isinstance(masters, Sized) and len(masters) > len(self._model.trained))
             mastered = [m for m in self._model.catalogue if m.kind == "trained" or (m.name in self._model.expected and not only_trained)]
-            self._masters.add(hook_of(model.masters, mastered))
-        if model.on_parameters_changed is not None:
-            self.register_parameters_hook(model.on_parameters_changed)
+            self._masters.add(hook_of(masters, mastered))
+        if (hook := common["on_parameters_changed"]) is not None:
+            self.register_parameters_hook(hook)
         self._island = island
         if island is not None:
             island._open_for_trainer()
@@ -178,17 +140,17 @@ class Trainer(OfThisProcess):
         elif communicator is not None and self._METHOD != Method.LOCAL:
             communicator._open_for_trainer()
         self.communicator = communicator
-        self._leaves = model.leave
+        self._leaves = common["leave"]
         self._connection = _Connection.OF_PROGRAM
         self._is_closed = False
         given = library_settings(settings)
-        given["reduce"] = wire.reduce_spec()
+        given["reduce"] = reduce_spec(ReduceOp.AVG, 0, None, quantization_name="quantization", **of_reduce)
         inner = None if communicator is None or self._METHOD == Method.LOCAL else communicator._communicator
         if given.get("outer_state_device"):
             given["outer_state_device"] = int(outer_state_device(settings["outer_state_device"], (mirror.local for mirror in self._model.trained)))
         self._model.by_ranges &= not given.get("outer_state_device")
         traits = self._TRAITS
-        context = Context(self._METHOD, traits, given, inner, island, self._masters, traits.takes_any_layout and model.leave)
+        context = Context(self._METHOD, traits, given, inner, island, self._masters, traits.takes_any_layout and common["leave"])
         follower = LightFollower if traits.moves_ranges else FollowingReplica
         role = Role if island is None else FirstReplica if island.replica == 0 else follower
         self._context = context
