@@ -103,30 +103,21 @@ class Island(OfThisProcess):
         self.error: BaseException | None = None
         """The reason why this process could not agree with the others; None if it always could."""
         self._joined = self._closed = self._ends_waits = self._out_of_step = self._all_fail = False
-        self._all = self._group_of(grid.flatten())
-        self._leaders = self._group_of(grid[0])
-        self._readers = self._group_of(grid[0]) if self.parts > 1 else None
+        self._all = host_group(grid.flatten().tolist())
+        self._leaders = host_group(grid[0].tolist())
+        self._readers = host_group(grid[0].tolist()) if self.parts > 1 else None
         self._stage: Any = None  # of a pipeline
         self._doubts_replicas = False  # they can be something else, such as stages
         # All processes make all groups, in the same order.
-        self._replicas = [self._group_of(grid[:, part]) for part in range(self.parts if self.replicas > 1 else 0)]
+        self._replicas = [host_group(grid[:, part].tolist()) for part in range(self.parts if self.replicas > 1 else 0)]
         self._leader = int(grid[0, self.part])
         self._gpus = self._group_for_gpus(mesh)
         self.communicator: Optional[Communicator] = None
         chosen = torch.tensor([secrets.randbits(62) + 1], device="cpu")
         self._settle(dist.broadcast(chosen, int(grid[0, 0]), group=self._all, async_op=True), self.timeout)
         if self.replica == 0:
-            self.communicator = Communicator(
-                master, self.part, lanes=lanes, listen_address=listen_address, listen_port_first=listen_port_first,
-                listen_port_last=listen_port_last, advertise_address=advertise_address, connect_timeout=connect_timeout,
-                congestion_control=congestion_control, master_limit=master_limit, compression=compression, local_links=local_links, island=(int(chosen), self.parts),
-                insecure=insecure, token_file=token_file, certificate_file=certificate_file, key_file=key_file, authority_file=authority_file,
-                pinned_bytes=pinned_bytes, name=name, site=site, progress=progress, io_threads=io_threads, fixed_order=fixed_order,
-            )
-
-    @staticmethod
-    def _group_of(ranks: torch.Tensor) -> Any:
-        return host_group(ranks.tolist())
+            options = {key: value for key, value in self._arguments.items() if key not in ("master", "mesh", "timeout")}
+            self.communicator = Communicator(master, self.part, island=(int(chosen), self.parts), **options)
 
     def _group_for_gpus(self, mesh: DeviceMesh | None) -> Any:
         """The program's own group of this part's replicas, if it accepts tensors on a GPU. A second one would take GPU memory."""
