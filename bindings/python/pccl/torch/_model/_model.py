@@ -11,6 +11,7 @@ import hashlib
 import mmap
 import operator
 import warnings
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Union
@@ -124,9 +125,7 @@ def _tensors_of(root: torch.nn.Module) -> list[_Found]:
                 seen.add(id(buffer))
                 persistent = is_persistent(module, attribute)
                 found.append(_Found(name + attribute, full + attribute, "buffer", module, attribute, buffer, persistent))
-    count: dict[str, int] = {}
-    for item in found:
-        count[item.name] = count.get(item.name, 0) + 1
+    count = Counter(item.name for item in found)
     return [item if count[item.name] == 1 else item._replace(name=item.full) for item in found]
 
 

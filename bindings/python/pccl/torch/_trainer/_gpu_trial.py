@@ -69,7 +69,7 @@ def main() -> None:
     A second line begins with "fault" if libpccl has found a fault in a GPU kernel during the training.
     """
     device = torch.device("cuda") if torch.cuda.is_available() else None
-    if device is None and hasattr(torch, "accelerator") and torch.accelerator.is_available():
+    if device is None and torch.accelerator.is_available():
         device = torch.accelerator.current_accelerator()
     if device is None:
         print("skipped", f"PyTorch {torch.__version__} sees no GPU")

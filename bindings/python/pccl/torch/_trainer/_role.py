@@ -211,7 +211,7 @@ class Role:
         shard."""
         arguments = self._own_communicator._arguments if self._own_communicator else None
         if arguments is not None and (self._context.island or not (arguments.get("peer_group") or arguments.get("island"))):
-            cut, is_own = choose_cut(self._model, holders, self._context.is_auto, bool(holders.own))
+            cut, is_own = choose_cut(self._model, holders, self._context.is_auto)
             if cut and not is_own:
                 return self._adopt_cut(cut, holders)
             island, parts = arguments.get("island") or (0, 0)

@@ -88,7 +88,7 @@ def other_schedulers(optimizers: list[Any], known: list[Any]) -> list[Any]:
     """Returns the PyTorch schedulers of these optimizers that are not in `known` or within one of its objects.
 
     It searches all Python objects, because an optimizer does not list its schedulers."""
-    kinds: set[Any] = {torch.optim.lr_scheduler.LRScheduler, torch.optim.lr_scheduler.ReduceLROnPlateau}
+    kinds: set[Any] = {torch.optim.lr_scheduler.LRScheduler}
     while derived := {one for kind in kinds for one in kind.__subclasses__()} - kinds:
         kinds |= derived
     layers = {id(layer) for optimizer in optimizers for layer in layers_of(optimizer)}
