@@ -85,9 +85,9 @@ def is_container(thing: Any) -> bool:
     return type(thing) in (list, tuple, range, dict, torch.Tensor) or type(thing).__module__ == "numpy"
 
 
-def _places(length: int) -> list[int]:
-    """Returns the evenly spaced indices of the samples that represent a data set of this length."""
-    return [(2 * number + 1) * length // (2 * _SAMPLES) for number in range(_SAMPLES)]
+def spaced_indices(length: int, count: int = _SAMPLES) -> list[int]:
+    """Returns the evenly spaced indices of the `count` samples that represent a data set of this length."""
+    return [(2 * number + 1) * length // (2 * count) for number in range(count)]
 
 
 def _by_field(samples: list[list[float]]) -> list[list[float]]:
@@ -104,7 +104,7 @@ def _base_of(loader: Any) -> Any:
 
 def _samples_in(container: Any) -> list[list[float]]:
     with process_seeded(0), torch.device("cpu"):
-        return _by_field([_fields_of(container[index]) for index in _places(len(container))])
+        return _by_field([_fields_of(container[index]) for index in spaced_indices(len(container))])
 
 
 def _tables_of(dataset: Any, depth: int = 0) -> Iterator[Any]:
@@ -182,7 +182,7 @@ def read_data(loader: Any) -> dict[str, Any]:
     with contextlib.suppress(Exception), process_seeded(0), torch.device("cpu"):
         dataset = stand_in(_base_of(loader))
         settings = workers if loader.num_workers else {}
-        read = list(DataLoader(dataset, None, sampler=2 * _places(len(dataset)), collate_fn=_fields_of, **settings))
+        read = list(DataLoader(dataset, None, sampler=2 * spaced_indices(len(dataset)), collate_fn=_fields_of, **settings))
         described["samples"] = [one[:_SAMPLES] if one[:_SAMPLES] == one[_SAMPLES:] else [] for one in _by_field(read)]
     return described
 

@@ -94,12 +94,16 @@ class _Turn:
         self.when_begun: Callable[[], None] | None = None
         self.was_read = False
 
-    def begin(self) -> None:
+    def begin(self) -> int:
+        """Begins an iteration, and returns the number of batches that it must skip."""
         self.was_read = True
         action = self.when_begun
         self.when_begun = None
         if action is not None:
             action()
+        skip = self.skip
+        self.skip = 0
+        return skip
 
     def first_of(self, batches: int) -> int:
         """Returns the index of this peer's first batch among `batches` batches.
@@ -150,11 +154,9 @@ class _SamplerTurn(_Turn):
         return before
 
     def items(self) -> Iterator[Any]:
-        self.begin()
+        skip = self.begin()
         replays = self.replays
         self.replays = False
-        skip = self.skip
-        self.skip = 0
         order = itertools.islice(self._order(), skip, None)
         if replays and self.drawn is not None and self.drawn[0] == self.epoch:
             present = self.exchange(self.drawn[1])
@@ -215,10 +217,7 @@ class _StreamTurn(_Turn):
         self.per_batch = per_batch
 
     def items(self) -> Iterator[Any]:
-        self.begin()
-        skip = self.skip
-        self.skip = 0
-        return itertools.islice(self.inner, skip * self.per_batch, None)
+        return itertools.islice(self.inner, self.begin() * self.per_batch, None)
 
 
 def _resume_workers(loader: Any, order: _StreamTurn) -> Iterator[Any]:
@@ -314,11 +313,10 @@ class DataOrder:
         per_batch = loader.batch_size or (1 if is_stream else getattr(source, "batch_size", None) or 0)
         if issubclass(type(source), _Proxy):
             turn = source._pccl_turn
-            self.turn = turn
         else:
             turn = _StreamTurn(source, per_batch) if is_stream else _SamplerTurn(source)
-            self.turn = turn
             self._install(_proxy_of(turn))
+        self.turn = turn
         turn.start = 0.0 if is_stream else stream * _GOLDEN % 1
         turn.per_step = per_step
         turn.was_read = False

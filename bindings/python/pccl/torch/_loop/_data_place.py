@@ -9,7 +9,7 @@ from __future__ import annotations
 import functools
 import itertools
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 import torch
 
@@ -18,8 +18,6 @@ from .._model._program_state import ProgramState, Scope
 from .._trainer._record import WeightUnit
 from . import _random
 from ._data_order import DataOrder, batch_samples, is_plain, length_of, restores_place, set_epoch, warn_of_same_data
-
-_Result = TypeVar("_Result")
 
 
 class DataPlace:
@@ -214,7 +212,7 @@ class DataPlace:
             _random.restore(saved["random"])
         return batches
 
-    def begin_epoch(self, epoch: int, batch: int, begin: Callable[[], _Result]) -> _Result:
+    def begin_epoch[T](self, epoch: int, batch: int, begin: Callable[[], T]) -> T:
         if batch and not all(map(restores_place, self.loaders)):
             self.need_orders()
         saved = self.saved

@@ -12,7 +12,7 @@ import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import torch
 
@@ -56,7 +56,6 @@ from ._shared_epochs import SharedEpochs
 from ._streams._choice import is_stream
 from ._streams._same_batches import SameBatches
 
-_Result = TypeVar("_Result")
 _PUBLISH_EVERY_S = 1.0
 
 
@@ -559,7 +558,7 @@ class Participant:
             raise ValueError("invalid argument: items is empty. Pass at least one item")
         return self._loop.shards(items)
 
-    def begin_epoch(self, epoch: int, batch: int, begin: Callable[[], _Result]) -> _Result:
+    def begin_epoch[T](self, epoch: int, batch: int, begin: Callable[[], T]) -> T:
         """Calls `begin`, which must create an iterator of the loaders, and returns its result.
 
         The iterator continues `epoch` after its first `batch` batches."""

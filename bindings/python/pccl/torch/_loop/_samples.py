@@ -16,7 +16,7 @@ from typing import Any
 import torch
 from torch.utils.data import DataLoader, Dataset
 
-from ._data_check import is_container, stand_in
+from ._data_check import is_container, spaced_indices, stand_in
 from ._epoch_order import process_seeded
 
 Summary = list[Any] | str
@@ -105,7 +105,7 @@ def read_samples(loader: Any) -> Samples:
         if hasattr(dataset, "set_epoch"):
             return {}
         count = _OF_CONTAINER if is_container(dataset) else _OF_OWN_CLASS
-        places = [(2 * number + 1) * len(dataset) // (2 * count) for number in range(count)]
+        places = spaced_indices(len(dataset), count)
         if is_container(dataset):
             first = second = [_Summaries(dataset)[place] for place in places]
         else:
