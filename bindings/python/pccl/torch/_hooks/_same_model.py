@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Callable
-from typing import Any
 
 import torch
 
+from .._model._model import local_part
 from ._reduction import Reduction
 
 _STEPS = 2
@@ -20,16 +20,11 @@ _TOLERANCE = 1e-5
 processors may round an optimizer's step differently."""
 
 
-def local(tensor: Any) -> torch.Tensor:
-    """Returns this process's shard of a DTensor, or the tensor itself if it is not distributed. The result is detached."""
-    return (tensor.to_local() if hasattr(tensor, "to_local") else tensor).detach()  # type: ignore[no-any-return]
-
-
 def _summary(parameter: torch.Tensor) -> torch.Tensor:
     """Returns a fingerprint of the parameter: some evenly spaced elements, and the mean of all elements.
 
     The mean is scaled up so that it varies as much as a single element."""
-    values = local(parameter).flatten()
+    values = local_part(parameter).flatten()
     values = torch.view_as_real(values).flatten() if values.is_complex() else values
     if values.numel() == 0:
         return torch.zeros(_SAMPLES + 1, device="cpu")
