@@ -254,10 +254,12 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
 
     def _save_checkpoint(self, trainer: Any, save: Callable[..., None], *arguments: Any, **named: Any) -> None:
         assert self._saves is not None
+        filepath = str(arguments[0] if arguments else named["filepath"])
         if self._is_behind:
-            return self._save_unless_present(trainer, save, *arguments, **named)
+            system, path = importlib.import_module("fsspec.core").url_to_fs(filepath)
+            return warn_of_kept(filepath) if system.exists(path) else save(*arguments, **named)
         is_model_only = any(arguments[1:2]) or bool(named.get("weights_only"))
-        self._make_room(str(arguments[0] if arguments else named["filepath"]), is_model_only)
+        self._make_room(filepath, is_model_only)
         if is_model_only:
             return save(*arguments, **named)
         with self._saves.writing():
@@ -269,11 +271,6 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         if self._saves is not None and self._owes_save:
             with self._saves.optional():
                 _tell(f"the checkpoint for the operator is {private.save_last(trainer)}. To resume, pass it as ckpt_path")
-
-    @staticmethod
-    def _save_unless_present(trainer: Any, save: Callable[..., None], filepath: Any, *arguments: Any, **named: Any) -> None:
-        system, path = importlib.import_module("fsspec.core").url_to_fs(str(filepath))
-        warn_of_kept(filepath) if system.exists(path) else save(filepath, *arguments, **named)
 
     def _save_unless_behind(self, trainer: Any, save: Callable[..., None], *arguments: Any, **named: Any) -> None:
         if not self._is_behind and not self._has_saved_last:

@@ -320,23 +320,17 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
             if needed and limit and limit > 0:
                 _rotate(args.output_dir, limit, needed.union(own))
 
-    @staticmethod
-    def _save_unless_present(
-        trainer: Any, save: Callable[..., None], output_dir: str | None = None, _internal_call: bool = False
-    ) -> None:
-        folder = output_dir or trainer.args.output_dir
-        if any(glob.glob(f"*model*.{suffix}", root_dir=folder) for suffix in ("safetensors", "bin")):
-            return warn_of_kept(f"the model in {folder}")
-        save(output_dir, _internal_call=_internal_call)
-
     def _save_model(
         self, trainer: Any, save_model: Callable[..., None], /, output_dir: str | None = None, _internal_call: bool = False
     ) -> None:
+        folder = output_dir or trainer.args.output_dir
         if self._is_behind:
-            return self._save_unless_present(trainer, save_model, output_dir, _internal_call)
+            if any(glob.glob(f"*model*.{suffix}", root_dir=folder) for suffix in ("safetensors", "bin")):
+                return warn_of_kept(f"the model in {folder}")
+            return save_model(output_dir, _internal_call=_internal_call)
         # PCCL's state is written before the model, so that every checkpoint that the Trainer has completed contains it.
         # On a nearly full disk, the program's own checkpoint gets only the files that it has without PCCL.
-        is_short = self._make_room(output_dir or trainer.args.output_dir, not _internal_call or trainer.args.save_only_model)
+        is_short = self._make_room(folder, not _internal_call or trainer.args.save_only_model)
         if _internal_call and self._autosave_folder:
             is_short = self._autosave_folder.team.first(lambda: is_short)
         if _internal_call and output_dir and not self._trainer.args.save_only_model and not is_short:
