@@ -93,20 +93,17 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         self._trainer = trainer
         args = self._arguments(args)
         model = model if trainer is None or isinstance(model, torch.nn.Module) else trainer.model
-        epoch_steps = math.ceil((length_of(parts.get("train_dataloader")) or 0) / args.gradient_accumulation_steps)
+        loader = parts.get("train_dataloader")
+        epoch_steps = math.ceil((length_of(loader) or 0) / args.gradient_accumulation_steps)
         length: dict[str, Any] = {"total_steps": state.max_steps}
-        self._choose_sharing([parts.get("train_dataloader")], args.max_steps > 0, is_possible=trainer is not None)
+        self._choose_sharing([loader], args.max_steps > 0, is_possible=trainer is not None)
         if self._shares_epochs:
             private.check_sharing(trainer)
-            of_steps = length_of_run(state.max_steps, args.gradient_accumulation_steps, length_of(parts.get("train_dataloader")))
+            of_steps = length_of_run(state.max_steps, args.gradient_accumulation_steps, length_of(loader))
             length = of_steps if args.max_steps > 0 else {"epochs": args.num_train_epochs}
             epoch_steps = epoch_steps or state.max_steps
         peer = self.make_participant(
-            model,
-            optimizer=parts.get("optimizer"),
-            scheduler=parts.get("lr_scheduler"),
-            loader=parts.get("train_dataloader"),
-            **length,
+            model, optimizer=parts.get("optimizer"), scheduler=parts.get("lr_scheduler"), loader=loader, **length
         )
         self.participant = peer
         kind = Feed if self._loop_parts.shared else Follower
