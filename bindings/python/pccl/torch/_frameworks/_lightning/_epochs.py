@@ -154,9 +154,6 @@ class Feed(Follower):
     def is_divided(self) -> bool:
         return self._division.divisor > 1
 
-    def _paced(self) -> list[Any]:
-        return list(self._trainer.lr_scheduler_configs)
-
     def _skip_schedules(self, first: int, last: int) -> None:
         """Does nothing: with shared epochs, the participant's `Pacer` has already advanced the learning-rate schedulers."""
 

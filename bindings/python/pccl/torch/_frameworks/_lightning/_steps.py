@@ -110,18 +110,14 @@ class Follower:
         """Whether other peers compute a part of the batches of the present step."""
         return False
 
-    def _paced(self) -> list[Any]:
-        """Returns the configurations of the schedulers that the participant's `Pacer` advances.
-
-        There are none here, because `_skip_schedules` advances the schedulers that Lightning steps."""
-        return []
-
     def _make_pacer(self, *_: Any) -> Pacer:
         trainer = self._trainer
         if not trainer.lightning_module.automatic_optimization and trainer.lr_scheduler_configs:
             return Pacer(trainer.optimizers, [one.scheduler for one in trainer.lr_scheduler_configs])
-        paces = [Fraction(one.interval == "step", one.frequency) for one in self._paced()]
-        return Pacer(trainer.optimizers, [one.scheduler for one in self._paced()], paces)
+        # Without shared epochs, `_skip_schedules` advances the schedulers that Lightning steps, so the `Pacer` gets none.
+        paced = trainer.lr_scheduler_configs if self._parts.shared else []
+        paces = [Fraction(one.interval == "step", one.frequency) for one in paced]
+        return Pacer(trainer.optimizers, [one.scheduler for one in paced], paces)
 
     def _counters(self, scheduled_at: int) -> dict[str, Any]:
         """Returns Lightning's counters for a peer that joins later.
