@@ -25,7 +25,7 @@ class _Covering(int):
         return self._covers(other) if type(other) is int else int(self) == other
 
     def __ne__(self, other: Any) -> Any:
-        return not self._covers(other) if type(other) is int else int(self) != other
+        return not self == other if isinstance(other, int) else int(self) != other
 
     def __hash__(self) -> int:
         return hash(int(self))
@@ -74,9 +74,6 @@ class _Step(_Covering):
         # A program can store a step, to notice that a new one has begun or to compute when its next event is due.
         present, stored = (self, other) if self._turn >= other._turn else (other, self)
         return int(present) == int(stored) or (present._turn > stored._turn and present._covers(int(stored)))
-
-    def __ne__(self, other: Any) -> Any:
-        return not self == other if isinstance(other, _Step) else super().__ne__(other)
 
     def __hash__(self) -> int:
         return hash(int(self))
