@@ -7,6 +7,7 @@ threads queue their GPU work on the stream on which DDP has called the hook."""
 
 from __future__ import annotations
 
+import functools
 import zlib
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -15,7 +16,6 @@ from typing import Any
 import torch
 import torch.distributed as dist
 
-from ..._operations import AsyncReduceHandle
 from .._base._streams import Streams
 from ._parcels import Bucket, Packed, Place, parcels_of
 from ._reduction import Reduction
@@ -95,15 +95,14 @@ class BucketAverage:
             if step.launched == 0:
                 self._run(step, lambda: self._same_model.begin(plan.parameters, plan.identity))
             places = [step.places[id(one)] for one in plan.parcels[step.launched]]
-            tag = self._first_tag + step.launched
-            self._run(step, lambda places=places, tag=tag: self._launch(places, tag))  # type: ignore[misc]
+            self._run(step, functools.partial(self._launch, places, self._first_tag + step.launched))
             step.launched += 1
 
     def _launch(self, places: list[Place], tag: int) -> Callable[[], None]:
         for bucket in {place.bucket for place in places if place.bucket.reduced is not None}:
             bucket.reduced.wait()
         packed = Packed(places)
-        handle: AsyncReduceHandle | None = self._average.launch(packed.tensor, tag)
+        handle = self._average.launch(packed.tensor, tag)
 
         def finish() -> None:
             self._average.finish(handle, packed.tensor, tag)
