@@ -145,10 +145,8 @@ void choose_outer_step(pcclTrainerConfig_t &c) {
     if (std::isnan(c.outer_learning_rate)) c.outer_learning_rate = paper.outer_learning_rate;
     if (std::isnan(c.outer_momentum)) c.outer_momentum = paper.outer_momentum;
     if (raw_number(c.outer_optimizer) != pcclOuterDefault) return;
-    const ModelExchange exchange = traits_of(paper).exchange;
-    const bool has_auto = exchange == ModelExchange::averages || exchange == ModelExchange::models;
     const bool is_tuned = has_rates || !changed_outer_settings(c).empty();
-    c.outer_optimizer = has_auto && !is_tuned ? pcclOuterAuto : paper.outer_optimizer;
+    c.outer_optimizer = traits_of(paper).defaults_to_auto && !is_tuned ? pcclOuterAuto : paper.outer_optimizer;
 }
 
 }  // namespace

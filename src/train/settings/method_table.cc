@@ -172,7 +172,11 @@ Status check_adaptive(const pcclTrainerConfig_t &c) {
 
 // The rows, in the order of pcclMethod_t.
 constexpr std::array kMethods = {
-    MethodTraits{.method = pcclMethodLocal, .symbol = "pcclMethodLocal", .name = "local", .exchange = ModelExchange::none},
+    MethodTraits{.method = pcclMethodLocal,
+                 .symbol = "pcclMethodLocal",
+                 .name = "local",
+                 .exchange = ModelExchange::none,
+                 .defaults_to_auto = false},
     MethodTraits{.method = pcclMethodDiLoCo,
                  .symbol = "pcclMethodDiLoCo",
                  .name = "DiLoCo",
@@ -222,6 +226,7 @@ constexpr std::array kMethods = {
                  .symbol = "pcclMethodPushSum",
                  .name = "push-sum",
                  .exchange = ModelExchange::sums,
+                 .defaults_to_auto = false,
                  .set_defaults = set_push_sum_defaults,
                  .check = check_push_sum,
                  .describe = describe_push_sum},

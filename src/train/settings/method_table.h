@@ -75,6 +75,8 @@ struct MethodTraits {
     Sends sends = Sends::everything;
     bool can_shard = false;
     bool always_has_last_round = false;  ///< pcclTrainerFinish averages the last steps too
+    /// Whether a program that sets no outer setting gets pcclOuterAuto, instead of the optimizer of `set_defaults`.
+    bool defaults_to_auto = true;
     /// Changes the common defaults to those of this method. Each of these functions may be NULL.
     void (*set_defaults)(pcclTrainerConfig_t &) = nullptr;
     Status (*check)(const pcclTrainerConfig_t &) = nullptr;
