@@ -3,13 +3,17 @@
 import collections
 import itertools
 import threading
+import types
 
 import pytest
 import torch
 from pccl import PCCLError
 from pccl.torch import Participant
+from pccl.torch._loop._streams._choice import open_stream
+from pccl.torch._loop._streams._loans import key_of
+from pccl.torch._trainer._readers import Readers
 from streams import Plain, Sharded, Shuffled, row, work
-from torch.utils.data import DataLoader
+from torch.utils.data import DataLoader, IterableDataset
 from world import all_at_once, await_newcomer
 
 
@@ -107,6 +111,65 @@ def test_sites_keep_their_own_streams(master):
     programs = [Program(Plain(1000, first), max_steps=100, vary_data=False) for first in (0, 5000)]
     assert together(master, programs).total() == 400
     assert programs[1].read == list(range(5000, 5000 + len(programs[1].read)))
+
+
+def test_own_stream_resumes_at_its_place(master, tmp_path):
+    programs = [Program(Plain(800), max_steps=steps, vary_data=False, checkpoint_dir=tmp_path) for steps in (20, 50, 60)]
+    assert [number for program in programs for number in program.train(master).read] == list(range(240))
+
+
+def test_wrapper_of_shards_keeps_its_filter(master):
+    class Even(IterableDataset):
+        inner = Sharded.of(8, 100)
+
+        def __getattr__(self, name):
+            return getattr(self.inner, name)
+
+        def __iter__(self):
+            return (one for one in self.inner if one["labels"] % 2 == 0)
+
+    assert Program(Even(), max_steps=50).train(master).read == list(range(0, 400, 2))
+
+
+class Tokens(IterableDataset):
+    def __init__(self, seed):
+        self.seed = seed
+
+    def __iter__(self):
+        generator = torch.Generator().manual_seed(self.seed)
+        return (torch.randint(50_000, (16_384,), generator=generator) for _ in itertools.count())
+
+
+def test_batches_of_other_tokens_differ():
+    own, same, other = (open_stream(DataLoader(Tokens(seed), 32), None, Readers(), is_common=True) for seed in (0, 0, 1))
+    assert not own.difference(same.samples) and "the first batch is not the same" in own.difference(other.samples)
+
+
+def test_process_keeps_a_stream_that_cannot_be_compared():
+    class Second(Readers):
+        def place(self):
+            return 1, 2
+
+    loader = DataLoader(Plain(100), 4, collate_fn=lambda rows: types.SimpleNamespace(first=int(rows[0]["labels"])))
+    source = open_stream(loader, None, Second(), is_common=True).source
+    assert [source.load(place).first for place in range(3)] == [0, 4, 8]
+
+
+@pytest.mark.parametrize("make", [lambda name: f"{name}/data.bin", lambda name: (f"{name}.bin", 0), lambda name: {"file": name}])
+def test_key_has_the_order_of_shards_and_not_their_folder(make):
+    own, moved, turned = (key_of(list(map(make, names))) for names in (["/x/a", "/x/b"], ["/y/a", "/y/b"], ["/x/b", "/x/a"]))
+    assert own == moved != turned
+
+
+@pytest.mark.parametrize("position", [4, 40])
+def test_shard_that_is_lent_again_continues_at_the_run_s_position(position):
+    loans = [(0, 20)]
+    status = types.SimpleNamespace(world_size=1, seed=0)
+    calls = types.SimpleNamespace(take_shards=lambda *_: loans, report=lambda _: None, status=status)
+    source = open_stream(DataLoader(Sharded.of(8, 100), 4), calls, Readers(), is_common=True).source
+    assert source.is_ready() and source.load(0)["labels"][0] == 20
+    loans[:] = [(0, position)]
+    assert source.is_ready() and source.load(0)["labels"][0] == position
 
 
 def join_late(master, first, second, loop=None):

@@ -31,6 +31,7 @@ from ._repetition import Repetition
 from ._restore import Plan, epoch_after_return
 from ._samples import Samples, differing_field, read_samples
 from ._streams._loans import Loans, key_of, lent_items
+from ._streams._skipping import Skipping
 
 
 class EpochLoop(Loop):
@@ -57,6 +58,8 @@ class EpochLoop(Loop):
         program.add("data", Scope.RUN, lambda: {"subsets": me._data_seen["subsets"], "samples": me._samples})
         if stream := self._shared.stream:
             program.add("stream_seen", Scope.PEER, lambda: json.dumps(stream.samples))
+            if isinstance(source := stream.source, Skipping):
+                program.add("own_place", Scope.PEER, lambda: source.own_place, source.resume_at)
         program.add("data_seen", Scope.PEER, lambda: json.dumps(me._data_seen))
         self._repetition: Repetition | None = None
         self._check: ProgressCheck | None = None

@@ -42,8 +42,9 @@ def _digest(value: object) -> str:
     return str(zlib.crc32(ascii(value).encode()))
 
 
-def _summary_of(values: torch.Tensor) -> Summary:
-    is_image = values.squeeze().dim() >= 2 and values.numel() >= _SMALLEST_IMAGE
+def _summary_of(values: torch.Tensor, is_batch: bool) -> Summary:
+    of_sample = values.shape[is_batch:]
+    is_image = sum(length > 1 for length in of_sample) >= 2 and of_sample.numel() >= _SMALLEST_IMAGE
     if not (values.is_floating_point() or is_image) or not values.numel():
         return _digest(values.flatten().tolist())
     numbers = values.flatten().double().nan_to_num(0, 0, 0)
@@ -51,30 +52,31 @@ def _summary_of(values: torch.Tensor) -> Summary:
     return [list(values.shape), numbers.square().mean().sqrt().item(), means]
 
 
-def _fields_of(value: Any, name: str) -> Iterator[tuple[str, Summary]]:
+def _fields_of(value: Any, name: str, is_batch: bool) -> Iterator[tuple[str, Summary]]:
     """Yields the name and the summary of each field. Objects of unknown types are left out."""
     if isinstance(value, Mapping):
         for key in sorted(value, key=str):
-            yield from _fields_of(value[key], f"{name}[{key!r}]" if isinstance(key, str | int) else name)
+            yield from _fields_of(value[key], f"{name}[{key!r}]" if isinstance(key, str | int) else name, is_batch)
     elif isinstance(value, list | tuple) and len(value) > _BLOCKS and all(type(one) is int for one in value):
         yield name, _digest(list(value))
     elif isinstance(value, list | tuple):
         for index, one in enumerate(value[:_MOST_FIELDS]):
-            yield from _fields_of(one, f"{name}[{index}]")
+            yield from _fields_of(one, f"{name}[{index}]", is_batch)
     elif isinstance(value, os.PathLike) or (isinstance(value, str) and (_PATH.fullmatch(value) or os.path.exists(value))):
         yield name, _digest(re.split(r"[/\\]", os.fsdecode(value))[-1])
     elif isinstance(value, str | int):
         yield name, _digest(value)
     elif torch.is_tensor(value) or isinstance(value, float):
-        yield name, _summary_of(torch.as_tensor(value).detach().to_dense().cpu())
+        yield name, _summary_of(torch.as_tensor(value).detach().to_dense().cpu(), is_batch)
     elif hasattr(value, "__array_interface__"):
         array = sys.modules["numpy"].array(value)
         if array.dtype.kind in "biuf":
-            yield name, _summary_of(torch.from_numpy(array.astype(float if array.dtype.kind == "f" else int)))
+            yield name, _summary_of(torch.from_numpy(array.astype(float if array.dtype.kind == "f" else int)), is_batch)
 
 
-def summary_of(sample: Any) -> dict[str, Summary]:
-    return dict(list(_fields_of(sample, "sample"))[:_MOST_FIELDS])
+def summary_of(sample: Any, is_batch: bool = False) -> dict[str, Summary]:
+    """With `is_batch`, the first dimension of each tensor counts samples, so a matrix of tokens is not taken for an image."""
+    return dict(list(_fields_of(sample, "sample", is_batch))[:_MOST_FIELDS])
 
 
 def agreeing_fields(first: list[dict[str, Summary]], second: list[dict[str, Summary]]) -> Samples:

@@ -39,23 +39,22 @@ class Stream(NamedTuple):
 def open_stream(loader: Any, calls: LoopCalls, readers: Readers, is_common: bool) -> Stream:
     """All processes of a machine must call it. `is_common` says that all machines have the same stream.
 
-    Processes whose streams differ have divided the data already, so each keeps its own part. The exception is a loader with
-    which Accelerate reads only the stream of the first process."""
+    Each process keeps its own stream, as it does without PCCL, because the program can have divided the data already. The
+    processes divide one stream only if they have the same shards, or if Accelerate reads only that of the first process."""
     base = getattr(loader, "base_dataloader", loader)
     ranks = readers.place()[1]
     splits_batches = ranks > 1 and getattr(loader, "split_batches", False)
     is_dispatched = isinstance(loader, getattr(sys.modules.get("accelerate.data_loader"), "DataLoaderDispatcher", ()))
 
     def is_one_stream(samples: Samples) -> bool:
-        first, *others = readers.gather(samples)
-        return is_dispatched or not any(differing_field(first, other) for other in others)
+        return is_dispatched or all(other == samples for other in readers.gather(samples))
 
     shards = shards_of(base.dataset, ranks) if is_common and not splits_batches else None
     if all(readers.gather(shards is not None)) and shards and is_one_stream(samples := shards.probe()):
         return Stream(LentShards(base, shards, calls, readers), samples)
-    source = Skipping(loader if splits_batches else base, is_common)
-    samples = {name.replace("sample", "the first batch", 1): [field] for name, field in summary_of(source.first).items()}
-    if not splits_batches and is_one_stream(samples):
-        source.readers = readers
+    sharing = readers if is_dispatched and not splits_batches else Readers()
+    source = Skipping(loader if splits_batches else base, is_common, sharing)
+    fields = summary_of(source.first, is_batch=True).items()
+    samples = {name.replace("sample", "the first batch", 1): [field] for name, field in fields}
     # A position has one batch for each process, so machines with other numbers of them would disagree on its samples.
     return Stream(source, samples | {"the number of processes, for a stream without shards,": [str(ranks)]})

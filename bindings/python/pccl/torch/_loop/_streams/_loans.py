@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import itertools
 import os
+import re
 import zlib
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
@@ -54,12 +56,22 @@ class Loans:
         self._calls.report(StepReport(shard=place, shard_position=position, has_read_shard=is_read))
 
 
+def names_in(value: Any) -> Iterator[str]:
+    """Yields the texts, paths and numbers in the description of a shard."""
+    if isinstance(value, list | tuple | dict):
+        for one in value.values() if isinstance(value, dict) else value:
+            yield from names_in(one)
+    elif isinstance(value, str | int | os.PathLike):
+        yield str(value)
+
+
 def key_of(items: Sequence[Any]) -> int:
-    """Returns a hash of the names among `items`. A path counts without its folder, which can differ between machines."""
-    names = (
-        os.path.basename(one) if isinstance(one, str | os.PathLike) else one if isinstance(one, int) else "" for one in items
-    )
-    return zlib.crc32(ascii(list(names)).encode())
+    """Returns a hash of the names in `items`.
+
+    Folders can differ between machines, so paths count with only as many of their folders as it takes to tell them apart."""
+    paths = [tuple(re.split(r"[/\\]", name)) for item in items for name in names_in(item)]
+    depth = next(depth for depth in itertools.count(1) if len({path[-depth:] for path in paths}) == len(set(paths)))
+    return zlib.crc32(ascii(["/".join(path[-depth:]) for path in paths]).encode())
 
 
 def lent_items[T](

@@ -9,7 +9,6 @@ from __future__ import annotations
 import copy
 import importlib
 import itertools
-import os
 import random
 import sys
 from collections.abc import Iterator
@@ -19,7 +18,7 @@ import torch
 
 from .._epoch_order import process_seeded
 from .._samples import Samples, agreeing_fields, summary_of
-from ._loans import key_of
+from ._loans import key_of, names_in
 
 FEWEST_SHARDS = 8
 """With fewer shards, machines would often wait for one."""
@@ -61,18 +60,10 @@ def _can_apply_to_shards(step: Any) -> bool:
     return _kind(step) in _SOURCES | _SHUFFLES | _OTHER_STEPS | {_REPETITION} and not getattr(step, "with_indices", False)
 
 
-def _names_in(value: Any) -> Iterator[str]:
-    if isinstance(value, list | tuple):
-        for one in value:
-            yield from _names_in(one)
-    elif isinstance(value, str | int | os.PathLike):
-        yield str(value)
-
-
 def _names_of_shards(source: Any) -> Iterator[list[str]]:
     """Yields the files or numbers of each shard. A source has one item for each shard in each of its lists."""
     lists = [one for one in source.kwargs.values() if isinstance(one, list) and len(one) == source.num_shards]
-    return ([name for one in lists for name in _names_in(one[index])] for index in range(source.num_shards))
+    return ([name for one in lists for name in names_in(one[index])] for index in range(source.num_shards))
 
 
 class Shards:
@@ -125,4 +116,7 @@ def shards_of(dataset: Any, processes: int) -> Shards | None:
         dataset = copy.copy(dataset)
         dataset._distributed = None
     has_shards = hasattr(dataset, "shard") and getattr(dataset, "num_shards", 0) >= FEWEST_SHARDS
-    return Shards(dataset) if has_shards and all(map(_can_apply_to_shards, _steps_of(dataset))) else None
+    if not has_shards or not all(map(_can_apply_to_shards, _steps_of(dataset))):
+        return None
+    # A shard of a wrapper or a subclass can be a plain data set, which lacks what that class does to the samples.
+    return Shards(dataset) if type(dataset.shard(dataset.num_shards, 0)) is type(dataset) else None

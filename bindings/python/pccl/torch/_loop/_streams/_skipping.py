@@ -30,17 +30,20 @@ def _bytes_in(batch: Any) -> int:
 class Skipping:
     """Gives the program the batch at each position that the run assigns. The stream begins again at its end."""
 
-    def __init__(self, loader: Iterable[Any], skips: bool) -> None:
-        """`skips` says that all machines have the same stream. Otherwise each one reads its own from the beginning."""
+    def __init__(self, loader: Iterable[Any], skips: bool, readers: Readers) -> None:
+        """`skips` says that all machines have the same stream. Otherwise each one reads all of its own.
+
+        A position has one batch of the loader for each process of `readers`. The first one reads them all."""
         self._loader = loader
         self._skips = skips
-        self.readers = Readers()
-        """A position has one batch of the loader for each of these processes. The first one reads them all."""
+        self._readers = readers
         self._batches = self._passes()
         self.first = next(self._batches)
         self._batches = itertools.chain([self.first], self._batches)
         self._read = 0
         """The number of positions that have been read."""
+        self.own_place = 0
+        """The position of the next batch in a stream that is this machine's own. Checkpoints store it."""
         self._kept: collections.OrderedDict[int, list[Any]] = collections.OrderedDict()
         self._most_kept = min(_MOST_KEPT, _MOST_KEPT_BYTES // max(1, _bytes_in(self.first)))
         self._skipped = 0
@@ -60,14 +63,22 @@ class Skipping:
 
     def _next(self) -> list[Any]:
         self._read += 1
-        return list(itertools.islice(self._batches, self.readers.place()[1]))
+        return list(itertools.islice(self._batches, self._readers.place()[1]))
 
     def load(self, place: int) -> Any:
-        return self.readers.of_first(lambda: self._batches_at(place))[self.readers.place()[0]]
+        batches = self._readers.of_first(lambda: self._batches_at(place) if self._skips else self._own_batches())
+        self.own_place += 1
+        return batches[self._readers.place()[0]]
+
+    def resume_at(self, own_place: int) -> None:
+        self.own_place = own_place
+
+    def _own_batches(self) -> list[Any]:
+        while self._read < self.own_place:
+            self._next()
+        return self._next()
 
     def _batches_at(self, place: int) -> list[Any]:
-        if not self._skips:
-            return self._next()
         if place in self._kept:
             return self._kept.pop(place)
         if place < self._read:
@@ -76,7 +87,7 @@ class Skipping:
         while (skipped := self._read) < place:
             began = time.perf_counter()
             self._kept[skipped] = self._next()
-            if len(self._kept) * self.readers.place()[1] > self._most_kept:
+            if len(self._kept) * self._readers.place()[1] > self._most_kept:
                 self._kept.popitem(last=False)
             self._note_skip(time.perf_counter() - began)
         return self._next()
