@@ -92,6 +92,26 @@ def _compare_ddp(peer, communicator):
         assert torch.allclose(expected.grad, found.grad, atol=1e-6)
 
 
+def test_ddp_averages_a_layer_that_was_unfrozen():
+    assert in_islands(2, _unfreeze) == [0, 0]
+
+
+def _unfreeze(peer, communicator):
+    torch.manual_seed(1)
+    layers = torch.nn.Sequential(*(torch.nn.Linear(600, 600) for _ in range(4)))
+    hook = pccl.torch.ddp_hook(communicator)
+    data = torch.randn(8, 600)
+    for is_trained in (False, True):
+        layers[3].requires_grad_(is_trained)
+        layers.zero_grad()
+        expected = torch.autograd.grad(layers(data).square().mean(), [one for one in layers.parameters() if one.requires_grad])
+        model = torch.nn.parallel.DistributedDataParallel(layers, bucket_cap_mb=1, find_unused_parameters=True)
+        model.register_comm_hook(None, hook)
+        model(data[4 * peer : 4 * peer + 4]).square().mean().backward()
+        torch.testing.assert_close([one.grad for one in layers.parameters() if one.requires_grad], list(expected), rtol=1e-3, atol=1e-8)
+        del model
+
+
 def test_fsdp_averages_between_islands():
     assert in_islands(2, _train_fsdp) == [0, 0]
 

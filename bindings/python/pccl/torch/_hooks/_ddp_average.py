@@ -76,6 +76,10 @@ class BucketAverage:
         step.buckets.append(bucket)
         step.places.update(bucket.places)
         if given.is_last() and not self._has_plan(step):
+            # If the model was wrapped again with other parameters, parcels of its old plan can be in flight. They must end
+            # before the new plan averages all gradients, which leaves those that are averaged already as they are.
+            self._finisher.submit(lambda: None).result()
+            step.launched = 0
             made = _Plan(step.buckets)
             self._plans.update(dict.fromkeys(step.places, made))
         if plan := self._plans.get(id(bucket.parameters[0])):
