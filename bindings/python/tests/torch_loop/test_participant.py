@@ -248,6 +248,19 @@ def test_attached_optimizer_ends_with_the_mean_of_its_copies(master):
     assert both(train) == [(2, 7)] * 2
 
 
+def test_gathering_does_not_begin_again_in_another_folder(monkeypatch, tmp_path):
+    def fail(piece, file):
+        raise OSError("No space left on device")
+
+    received = []
+    monkeypatch.setattr(_state_bytes, "_folders", lambda: [str(tmp_path)] * 2)
+    monkeypatch.setattr(_state_bytes, "write", fail)
+    monkeypatch.setattr(_state_bytes.dist, "recv", lambda piece, *_, **__: received.append(piece))
+    with pytest.raises(RuntimeError, match="Set TMPDIR"):
+        _state_bytes._receive(1, 100, None)
+    assert len(received) == 1
+
+
 def test_state_goes_to_the_next_folder_with_room(monkeypatch, tmp_path):
     def make():
         return pccl.torch.Participant(pccl.torch.Local, torch.nn.Linear(2, 2))

@@ -142,12 +142,18 @@ def gather(state: dict[str, Any]) -> list[dict[str, Any]]:
 
 def _receive(rank: int, size: int, group: Any) -> torch.Tensor:
     buffer = torch.empty(min(size, _PIECE_BYTES), dtype=torch.uint8, device="cpu")
+    has_begun = False
 
     def fill(path: str) -> None:
+        nonlocal has_begun
+        # The pieces that were received are gone, so another folder cannot take over.
+        if has_begun:
+            raise RuntimeError("the trainer's state cannot be gathered: a temporary folder is full. Set TMPDIR to one with room")
         with open(path, "wb") as file:
             if sys.platform == "linux":
                 # Reserve the space now, because a full folder must fail before the first piece is received.
                 os.posix_fallocate(file.fileno(), 0, size)
+            has_begun = True
             for first in range(0, size, _PIECE_BYTES):
                 piece = buffer[: size - first]
                 dist.recv(piece, rank, group=group)
