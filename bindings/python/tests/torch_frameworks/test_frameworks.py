@@ -409,6 +409,7 @@ def test_drain_ends_training_and_the_page_has_the_loss(run, tmp_path, kind, opti
 
     program = kind(tmp_path, run.at, steps=30, after=drain, options=options)
     assert program.train() == 8 and program.participant.status.left
+    assert kind is not WithLightning or program.trainer.min_steps == 30
 
 
 def in_island(number, ports, kind, folder, settings, options, resume):

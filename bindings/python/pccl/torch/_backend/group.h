@@ -1,4 +1,4 @@
-// The peers of one process group: a fixed group at the job's master, which ../_process_group/_meeting.py finds.
+// The peers of one process group: a fixed group at the job's master, which _meeting.py finds.
 //
 // A process group never changes its members: once a rank is lost, every call fails with the same reason.
 #pragma once
@@ -41,7 +41,7 @@ struct Deadline {
 
 inline constexpr std::size_t kHandleBytes = PCCL_HANDLE_BYTES;
 
-/// The arguments of `Meeting` in ../_process_group/_meeting.py.
+/// The arguments of `Meeting` in _meeting.py.
 struct Formation {
     c10::intrusive_ptr<c10d::Store> store;
     int rank, size;

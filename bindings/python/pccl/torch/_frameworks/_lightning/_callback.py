@@ -510,7 +510,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
     def _stop(self, trainer: Any) -> None:
         assert self.participant is not None
         self.participant.finish(keep_state=bool(trainer.checkpoint_callbacks))
-        self._least = trainer.fit_loop.min_epochs, trainer.fit_loop.epoch_loop.min_steps
+        self._least = self._least or (trainer.fit_loop.min_epochs, trainer.fit_loop.epoch_loop.min_steps)
         trainer.fit_loop.min_epochs = None
         trainer.fit_loop.epoch_loop.min_steps = None
         trainer.should_stop = True
