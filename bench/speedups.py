@@ -146,10 +146,12 @@ def main() -> None:
     parser.add_argument("parts", nargs="+", choices=["fleets", "baselines", "docs"])
     parser.add_argument("--only", default="", help="the scripts whose arguments contain this text")
     options, known = parser.parse_args(), measured.Store(DOCS / "speedups.json")
-    epochs.prepare(RIVALS if options.parts != ["docs"] else [])
     runs = [run for scripts in SCRIPTS.values() for arguments in scripts.values() for run in runs_of(arguments)]
     runs += [of_rival(arguments, rival) for arguments in WITH_RIVALS.values() for rival in RIVALS]
     chosen = [run for run in runs if options.only in run]
+    # The environment of torchft has another Python, so it is used only if a result of torchft is missing.
+    unknown = [run for run in chosen if f"row: {run}" not in known.all()]
+    epochs.prepare(epochs.parse(run.split()).contestant for run in unknown)
     for part in ("fleets", "baselines"):
         for arguments in chosen if part in options.parts else ():
             measure(arguments, known, with_fleet=part == "fleets")
