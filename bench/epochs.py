@@ -40,6 +40,8 @@ from fleet_rivals import LIGHTHOUSE_PORT, RIVALS, Setting, seconds, train
 from fleet_script import Script, loss_without_pccl, script_of, share_for
 from gain_tasks import TASKS
 
+import pccl.torch
+
 RATE_FACTORS = (1, 2, 4)
 Result = dict[str, Any]
 
@@ -80,8 +82,8 @@ def on_fleet(script: Script, options: argparse.Namespace) -> Result:
     def live(member: Member) -> tuple[float, float, float]:
         try:
             CONTESTANTS[options.contestant](member)
-        except SystemExit as end:  # A machine that joins late or has a slow link can find the run finished.
-            if end.code or member.rank == 0:
+        except pccl.torch.Unfinished:  # A machine that joins late or has a slow link can find the run finished.
+            if member.rank == 0:
                 raise
             return time.monotonic(), 0.0, 0.0
         return member.script.began_at or time.monotonic(), time.monotonic(), member.script.loss() if member.rank == 0 else 0.0
