@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from pccl.torch._frameworks import _tally
+from pccl.torch._frameworks import _replay, _tally
 
 
 def test_lines_follow_the_fleet_and_count_samples(monkeypatch, capsys):
@@ -25,3 +25,25 @@ def test_lines_follow_the_fleet_and_count_samples(monkeypatch, capsys):
         "pccl: a machine has left, so this one trains alone",
     ]
     assert "has had 60 % of the run's samples in all epochs, and has saved about 80 s" in tally.summary()
+
+
+def test_hooks_for_the_steps_of_others_save_no_time(monkeypatch):
+    """A step takes 1 s, and its hook 3 s. Another machine makes every second step."""
+    clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
+    monkeypatch.setattr(_tally, "time", clock)
+    monkeypatch.setattr(_replay, "time", clock)
+    status = SimpleNamespace(world_size=2, blocked_s=0.0, left=False, run_finished=False)
+    shared = SimpleNamespace(places_read=0, position=0, length=42)
+    tally = _tally.Tally(SimpleNamespace(status=status), shared, announces=False)
+
+    def hook(*_):
+        clock.now += 3
+
+    for _ in range(21):
+        clock.now += 1
+        shared.places_read += 1
+        shared.position += 2
+        tally.note_step()
+        _replay.Replayer().replay([_replay.Call(True, shared.position - 1)], [None], hook)
+        hook()
+    assert "has saved about 17 s" in tally.summary()

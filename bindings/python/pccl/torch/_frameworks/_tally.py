@@ -13,6 +13,7 @@ from typing import NamedTuple
 from ..._serving import _tell
 from .._loop._shared_epochs import SharedEpochs
 from .._trainer._calls import RunCalls
+from ._replay import Replayer
 
 _SETTLED_STEPS = 3
 """This machine's share of the gradient accumulation is announced once it has been the same for this many steps in a row."""
@@ -40,8 +41,8 @@ class _Mark(NamedTuple):
     """A snapshot of this machine's times and sample counts after one step."""
 
     busy_s: float
-    """A monotonic time in seconds that excludes the time for which PCCL's calls have blocked the program."""
-    blocked_s: float
+    """A monotonic time in seconds that excludes `overhead_s`."""
+    overhead_s: float
     own_samples: int
     run_samples: int
 
@@ -63,10 +64,15 @@ class Tally:
 
         It is None while no announcement of the new share is pending."""
 
+    def _overhead_s(self) -> float:
+        """Returns the time that the program has spent in PCCL's calls, and in its hooks for the other machines' steps."""
+        return self._calls.status.blocked_s + Replayer.total_s
+
     def note_step(self) -> None:
         status = self._calls.status
         own, run = (self._shared.places_read, self._shared.position) if self._shared else (0, 0)
-        self._last.append(_Mark(time.monotonic() - status.blocked_s, status.blocked_s, own, run))
+        overhead_s = self._overhead_s()
+        self._last.append(_Mark(time.monotonic() - overhead_s, overhead_s, own, run))
         self._first = self._first or self._last[-1]
         self._steps += 1
         self._most_machines = max(self._most_machines, status.world_size)
@@ -97,8 +103,7 @@ class Tally:
     def _saved_s(self) -> float:
         """Returns the seconds that the other machines have saved this one.
 
-        That is the time that their samples would have taken at this machine's median speed, minus the time that it has waited in
-        PCCL's calls."""
+        That is the time that their samples would have taken at this machine's median speed, minus the overhead."""
         assert self._first is not None
         first = self._first
         last = self._last[-1]
@@ -109,7 +114,7 @@ class Tally:
         ]
         run_samples = self._shared.position - first.run_samples if self._shared else 0
         others = run_samples - (last.own_samples - first.own_samples)
-        return others * statistics.median(times_s or [0.0]) - (self._calls.status.blocked_s - first.blocked_s)
+        return others * statistics.median(times_s or [0.0]) - (self._overhead_s() - first.overhead_s)
 
     def summary(self) -> str:
         if not self._steps:
