@@ -113,6 +113,11 @@ def test_sites_keep_their_own_streams(master):
     assert programs[1].read == list(range(5000, 5000 + len(programs[1].read)))
 
 
+def test_metrics_of_a_stream_count_batches(master):
+    names = Program(Plain(80), max_steps=5).train(master).peer.metrics().keys()
+    assert "pccl/batches_per_s" in names and names.isdisjoint({"pccl/epoch", "pccl/samples_per_s"})
+
+
 def test_own_stream_resumes_at_its_place(master, tmp_path):
     programs = [Program(Plain(800), max_steps=steps, vary_data=False, checkpoint_dir=tmp_path) for steps in (20, 50, 60)]
     assert [number for program in programs for number in program.train(master).read] == list(range(240))

@@ -531,6 +531,10 @@ class Participant:
             "pccl/blocked_s": status.blocked_s,
             "pccl/bytes_sent": status.tx_bytes,
         } | {f"pccl/{name}": getattr(status, name) for name in names if isinstance(self._loop, EpochLoop)}
+        # A run counts the batches of a stream, and the passes over it are no epochs.
+        if (shared := self._loop_parts.shared) and shared.stream:
+            metrics["pccl/batches_per_s"] = metrics.pop("pccl/samples_per_s")
+            del metrics["pccl/epoch"]
         if self._division.timer:
             metrics["pccl/accumulation"] = self._division.size
         return metrics

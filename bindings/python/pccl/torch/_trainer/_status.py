@@ -108,7 +108,7 @@ class TrainerStatus:
     epoch: float = 0.0
     """The number of shared epochs that the run has made, including the completed fraction of the present one."""
     samples_per_s: float = 0.0
-    """The recent speed of all members together, with shared epochs. It is 0 if it is not known."""
+    """The recent speed of all members together, with shared epochs; a stream counts batches. It is 0 if it is not known."""
     time_left_s: float = 0.0
     """The seconds until the run ends, at the speed of `samples_per_s`."""
     seed: int = 0

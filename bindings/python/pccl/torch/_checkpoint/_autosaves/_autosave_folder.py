@@ -405,7 +405,8 @@ class AutosaveFolder:
         text = f"the final model is in {self._last_path}, and wherever the program itself has saved it"
         with contextlib.suppress(OSError):
             size = sum(Job(lambda: top.sizes("")).result().values())
-            text += f". The autosaves in {top.url} take {size / 1e6:.1f} MB. You can delete that folder when you have your model"
+            text += f". The autosaves in {top.url} take {size / 1e6:.1f} MB"
+            text += ". You can delete that folder once you have a copy of the model outside it"
         _launcher.write("model", text) if _launcher.read("settings") else _tell(text)
 
     def _facts_to_store(self) -> Facts:

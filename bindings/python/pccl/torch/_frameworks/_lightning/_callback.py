@@ -429,7 +429,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
             return
         self._metrics_at = time.monotonic()
         for name, value in peer.metrics().items():
-            is_shown = name in ("pccl/samples_per_s", "pccl/time_left_s")
+            is_shown = name in ("pccl/samples_per_s", "pccl/batches_per_s", "pccl/time_left_s")
             pl_module.log(name, float(value), is_shown, bool(trainer.loggers), on_step=True, on_epoch=False, batch_size=1)
 
     def on_train_batch_end(self, trainer: Any, pl_module: Any, outputs: Any, *batch: Any) -> None:

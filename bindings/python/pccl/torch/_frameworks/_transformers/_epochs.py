@@ -283,4 +283,5 @@ class Feed(Follower):
             handler.call_event("on_epoch_begin", args, state, control)
         for bar in (getattr(one, "training_bar", None) for one in handler.callbacks):
             if bar is not None and hasattr(bar, "set_postfix_str"):
-                bar.set_postfix_str(f"epoch {state.epoch:.2f}, {self._peer.status.samples_per_s:.0f} samples/s", refresh=False)
+                unit = "batches" if self._shared.stream else "samples"
+                bar.set_postfix_str(f"epoch {state.epoch:.2f}, {self._peer.status.samples_per_s:.0f} {unit}/s", refresh=False)
