@@ -141,7 +141,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         """The Trainer's `max_epochs` if the run has ended by that limit or by an operator's command, and not by reaching a known
         number of steps. Otherwise it is 0."""
         self._least: tuple[Any, Any] | None = None
-        """The Trainer's `min_epochs` and `min_steps`, which `_stop` clears to end the training, and `teardown` restores."""
+        """The Trainer's `min_epochs` and `min_steps`, which `_stop` clears to end the training, until `fit` ends."""
         self._early_orders: list[DataOrder] = []
         self._patches = Applied()
         self._deferred_restore: Callable[[], None] | None = None
@@ -498,11 +498,15 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         if self.participant is not None:
             self.participant.leave()
         self._remove_hook(trainer)
+        self._restore_minimum(trainer)
 
     def teardown(self, trainer: Any, pl_module: Any, stage: str) -> None:
         # `validate` and `test` load checkpoints too, and a later `fit` must not use that state.
         self._loaded = []
         self._remove_hook(trainer)
+        self._restore_minimum(trainer)
+
+    def _restore_minimum(self, trainer: Any) -> None:
         if self._least is not None:
             (trainer.fit_loop.min_epochs, trainer.fit_loop.epoch_loop.min_steps) = self._least
             self._least = None
