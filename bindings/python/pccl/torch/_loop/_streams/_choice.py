@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import sys
 from typing import Any, NamedTuple
 
 from torch.utils.data import DataLoader, IterableDataset
 
+from ...._tensors import _type_of
 from ..._trainer._calls import LoopCalls
 from ..._trainer._readers import Readers
+from .._data_order import base_loader
 from .._samples import Samples, differing_field, summary_of
 from ._lent_shards import LentShards
 from ._shards import shards_of
@@ -16,8 +17,7 @@ from ._skipping import Skipping
 
 
 def is_stream(loader: Any) -> bool:
-    # Accelerate wraps the real DataLoader in `base_dataloader`.
-    base = getattr(loader, "base_dataloader", loader)
+    base = base_loader(loader)
     return isinstance(base, DataLoader) and isinstance(base.dataset, IterableDataset)
 
 
@@ -41,10 +41,10 @@ def open_stream(loader: Any, calls: LoopCalls, readers: Readers, is_common: bool
 
     Each process keeps its own stream, as it does without PCCL, because the program can have divided the data already. The
     processes divide one stream only if they have the same shards, or if Accelerate reads only that of the first process."""
-    base = getattr(loader, "base_dataloader", loader)
+    base = base_loader(loader)
     ranks = readers.place()[1]
     splits_batches = ranks > 1 and getattr(loader, "split_batches", False)
-    is_dispatched = isinstance(loader, getattr(sys.modules.get("accelerate.data_loader"), "DataLoaderDispatcher", ()))
+    is_dispatched = isinstance(loader, _type_of("accelerate.data_loader", "DataLoaderDispatcher"))
 
     def is_one_stream(samples: Samples) -> bool:
         return is_dispatched or all(other == samples for other in readers.gather(samples))

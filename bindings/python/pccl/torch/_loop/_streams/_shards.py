@@ -10,12 +10,12 @@ import copy
 import importlib
 import itertools
 import random
-import sys
 from collections.abc import Iterator
 from typing import Any
 
 import torch
 
+from ...._tensors import _type_of
 from .._epoch_order import process_seeded
 from .._samples import Samples, agreeing_fields, summary_of
 from ._loans import key_of, names_in
@@ -45,7 +45,7 @@ def _steps_below(step: Any) -> Iterator[Any]:
 
 
 def _steps_of(dataset: Any) -> list[Any]:
-    is_of_datasets = isinstance(dataset, getattr(sys.modules.get("datasets"), "IterableDataset", ()))
+    is_of_datasets = isinstance(dataset, _type_of("datasets", "IterableDataset"))
     return list(_steps_below(dataset._ex_iterable)) if is_of_datasets else []
 
 
