@@ -303,3 +303,5 @@ def test_ends_step_needs_an_accumulation(master):
     peer = Participant(nn.Linear(2, 2), master=master)
     with pytest.raises(AttributeError, match="Pass accumulation="):
         peer.ends_step  # noqa: B018
+    with pytest.raises(AttributeError, match="has no setter"):
+        peer.accumulation = 3
