@@ -24,6 +24,12 @@ std::size_t unread_in(const ShardLedger::Loans &loans) {
     return static_cast<std::size_t>(std::ranges::count(loans, false, &ShardLoan::is_read));
 }
 
+bool keeps_spare(const ShardReport *report) {
+    return std::ranges::any_of(report->marks, [](std::uint64_t mark) {
+        return (mark & (ShardReport::kSpare | ShardReport::kReturned)) == ShardReport::kSpare;
+    });
+}
+
 }  // namespace
 
 bool ShardLedger::has_free() const {
@@ -82,9 +88,11 @@ void ShardLedger::follow(std::span<const ShardReport *const> reports, bool is_st
     slots_ = std::move(staying);
     is_scarce_ = false;
     if (list_.count == 0) return;
+    // A member that waits in vain makes the others return their spare shards with their next reports.
+    const bool has_no_way_out = is_stuck && std::ranges::none_of(present, keeps_spare);
     for (std::size_t i = 0; i < slots_.size(); ++i) {
         if (present[i]->need == ShardReport::Need::none || present[i]->list != list_ || unread_in(slots_[i]) != 0) continue;
-        const bool must_step = is_stuck && present[i]->need == ShardReport::Need::waits_in_step;
+        const bool must_step = has_no_way_out && present[i]->need == ShardReport::Need::waits_in_step;
         is_scarce_ |= !lend(slots_[i], must_step || !has_unread());
     }
     // The members take turns, so that none collects the last shards of a pass.

@@ -5,7 +5,7 @@
 // the SampleAccount, and their reports travel with the SampleReports. So all copies of the ledger are equal.
 //
 // Guarantee: each place is free, lent to one member, or done. A pass begins only when the members have read all shards of the
-// last one, or when the run could not end otherwise.
+// last one, or when they have opened all of them and the run could not end otherwise.
 #pragma once
 
 #include <cstdint>
@@ -42,6 +42,8 @@ struct ShardReport {
     static constexpr std::uint64_t kRead = kPosition + 1;
     static constexpr std::uint64_t kDone = 2 * kRead;
     static constexpr std::uint64_t kReturned = 2 * kDone;
+    /// The program has not opened the shard, so the member can still return it.
+    static constexpr std::uint64_t kSpare = 2 * kReturned;
 
     enum class Need : std::uint8_t {
         none,

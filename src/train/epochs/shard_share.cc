@@ -57,7 +57,7 @@ ShardReport ShardShare::report(const Loans &loans, std::uint64_t whole_step, boo
             progress.whole = progress.steps.front().second;
         progress.is_returning |= is_scarce && !progress.is_open && need_ == ShardReport::Need::none;
         out.marks.push_back(progress.whole | (progress.is_read() ? ShardReport::kRead : 0) |
-                            (progress.is_returning ? ShardReport::kReturned : 0));
+                            (progress.is_returning ? ShardReport::kReturned : 0) | (progress.is_open ? 0 : ShardReport::kSpare));
     }
     return out;
 }

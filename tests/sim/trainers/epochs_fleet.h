@@ -48,6 +48,8 @@ struct Script {
     /// With shards, the samples are those of a stream, and each batch has one. `steps` can end the run before the stream's end.
     std::uint64_t shards = 0;
     std::uint64_t steps = 0;
+    /// If set, the program asks for a shard only after the run has given it a step.
+    bool opens_shard_in_step = false;
 
     std::uint64_t total() const { return samples * epochs; }
 };
@@ -93,12 +95,12 @@ struct Program {
     }
     bool train_batch(std::uint64_t epoch) {
         train::Places places;
-        if (script.shards != 0 && !open_shard()) return false;
+        if (script.shards != 0 && !script.opens_shard_in_step && !open_shard()) return false;
         // The Python package first asks without a wait.
         if (machine.gap != Duration{} && trains())
             call([&] { return trainer->sampling().take_samples(epoch, machine.batch, places); });
         if (places.empty()) call([&] { return trainer->sampling().next_samples(epoch, machine.batch, places); });
-        if (!trains() || places.empty()) return false;
+        if (!trains() || places.empty() || (script.opens_shard_in_step && !open_shard())) return false;
         if (script.shards != 0) places = {{read_from_shard(), 1}};
         if (open_batches++ == 0) planned = status.accumulation;
         EXPECT_EQ(status.accumulation, planned) << "the accumulation has changed within a step";

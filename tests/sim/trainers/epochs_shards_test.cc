@@ -49,6 +49,37 @@ TEST(Shards, EachSampleIsReadOnce) {
     }
 }
 
+/// A machine needs a shard for the run's last step, while the others hold all unread ones in reserve.
+TEST(Shards, SpareShardsAreReadBeforeTheNextPass) {
+    for (std::uint64_t steps = 40; steps <= 90; ++steps) {
+        SCOPED_TRACE(steps);
+        Script script = stream_of({{}, {.step = milliseconds(30 + steps % 7)}, {.step = milliseconds(45)}}, 12);
+        script.seed = steps;
+        script.samples = 120;
+        script.steps = steps;
+        script.opens_shard_in_step = true;
+        Fleet fleet(script);
+        fleet.run();
+        EXPECT_EQ(std::ranges::count(reads_of(fleet), 1), steps) << fleet.log;
+    }
+}
+
+/// No other machine can make a step that has begun, so the run repeats samples if all shards are open.
+TEST(Shards, RunEndsWhenAllShardsAreOpen) {
+    for (std::uint64_t steps = 111; steps <= 120; ++steps) {
+        SCOPED_TRACE(steps);
+        Script script = stream_of({{}, {.step = milliseconds(30 + steps % 7)}, {.step = milliseconds(45)}}, 12);
+        script.samples = 120;
+        script.steps = steps;
+        script.opens_shard_in_step = true;
+        Fleet fleet(script);
+        fleet.run();
+        const std::vector<int> reads = reads_of(fleet);
+        EXPECT_EQ(std::reduce(reads.begin(), reads.end()), steps) << fleet.log;
+        EXPECT_LE(std::ranges::count(reads, 0), 2 * 9) << "the unread samples are not only the rest of two open shards";
+    }
+}
+
 TEST(Shards, FourMachinesEndSooner) {
     Fleet fleet(stream_of({{}, {}, {}, {}}, 32));
     EXPECT_LT(fleet.run(), 960 * 0.04 / 3.5);
@@ -105,6 +136,34 @@ TEST(ShardLedger, ShardWithoutAPositionIsLentLast) {
     asks.wanted = 9;
     ledger.follow(std::array<const ShardReport *, 2>{nullptr, &asks}, false);
     EXPECT_EQ(ledger.loans(0), (train::ShardLedger::Loans{{1}, {2}, {3}, {0}}));
+}
+
+TEST(ShardLedger, StuckMemberWaitsForASpareShard) {
+    using train::ShardReport;
+    using Loans = train::ShardLedger::Loans;
+    train::ShardLedger ledger;
+    ledger.set_slots(2);
+    ShardReport stuck{{3, 7}, 1, ShardReport::Need::waits_in_step};
+    ShardReport idle{{3, 7}, 2};
+    const std::array<const ShardReport *, 2> reports{&stuck, &idle};
+    ledger.follow(reports, false);
+    ASSERT_EQ(ledger.loans(1), (Loans{{1}, {2}}));
+
+    stuck.marks = {ShardReport::kDone};
+    idle.marks = {0, ShardReport::kSpare};
+    ledger.follow(reports, true);
+    EXPECT_EQ(ledger.loans(0), Loans{});
+    EXPECT_TRUE(ledger.is_scarce());
+
+    stuck.marks = {};
+    idle.marks = {0, ShardReport::kSpare | ShardReport::kReturned};
+    ledger.follow(reports, true);
+    EXPECT_EQ(ledger.loans(0), Loans{{2}});
+
+    stuck.marks = {ShardReport::kDone};
+    idle.marks = {0};
+    ledger.follow(reports, true);
+    EXPECT_EQ(ledger.loans(0), Loans{{3}}) << "all shards are open, so the next pass must begin";
 }
 
 TEST(ShardLedger, AnyWordsAreRefusedOrPackAgain) {
