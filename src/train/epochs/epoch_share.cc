@@ -93,7 +93,7 @@ std::uint64_t EpochShare::step(std::uint64_t number) {
 
 /// The last batches of an epoch can be too few for a step. As on one machine, the program drops them or keeps their gradients.
 void EpochShare::wait(std::uint64_t last_step) {
-    if (shards_.need() != ShardReport::Need::none) return;
+    if (shards_.is_waiting()) return;
     queue_.used = queue_.taken;
     if (last_step_samples_ == 0 && !accumulation_)
         step_samples_ = std::max(step_samples_, 2 * since_step_);  // its first step needs more
@@ -115,7 +115,12 @@ void EpochShare::begin_shard_wait(bool returns_samples) {
         since_step_ = 0;
         shards_.end_step(queue_.steps.empty() ? 0 : queue_.steps.back().first);
     }
-    shards_.set_need(queue_.taken > queue_.used ? ShardReport::Need::waits_in_step : ShardReport::Need::waits);
+    shards_.set_waiting(true);
+}
+
+/// A step that accumulates gradients keeps the rest of its batches.
+std::uint64_t EpochShare::fewest_kept() const {
+    return queue_.taken + (queue_.taken > queue_.used ? less_or_zero(step_samples_, since_step_) : 0);
 }
 
 std::uint64_t EpochShare::end_of(std::uint64_t step) const {
@@ -151,6 +156,8 @@ SampleReport EpochShare::report(std::uint64_t whole_step, std::uint64_t step_us,
     if (!has_begun_epoch_) own.step_us >>= idle_epochs_;
     if (shards_.is_starved()) own.step_us = SampleReport::kNeverUs;
     if (slot_) own.shards = shards_.report(account_.shards().loans(*slot_), whole_step, account_.shards().is_scarce());
+    if (shards_.is_waiting() && queue_.taken > queue_.used && queue_.kept <= fewest_kept())
+        own.shards.need = ShardReport::Need::waits_with_samples;
     own.first_batches = first_batches;
     return own;
 }
@@ -178,9 +185,8 @@ SampleAccount::Deal EpochShare::follow(Round round) {
         step.second -= settled;
     for (std::uint64_t *count : {&queue_.lost, &queue_.used, &queue_.taken})
         *count = less_or_zero(*count, settled);
-    // A step that accumulates gradients keeps the rest of its batches.
-    const std::uint64_t dealt = samples_in(account_.queue(slot)), rest = less_or_zero(step_samples_, since_step_);
-    queue_.kept = std::min(dealt, std::max(deal.quotas[slot], queue_.taken + (queue_.taken > queue_.used ? rest : 0)));
+    const std::uint64_t dealt = samples_in(account_.queue(slot));
+    queue_.kept = std::min(dealt, std::max(deal.quotas[slot], fewest_kept()));
     others_unused_ = less_or_zero(deal.unused, less_or_zero(dealt, less_or_zero(own.used, settled)));
     measure(round, own, deal);
     return deal;

@@ -69,7 +69,7 @@ public:
     /// Records that the program waits for a shard. With `returns_samples`, it has not used those that it took since its last
     /// step.
     void begin_shard_wait(bool returns_samples);
-    void end_shard_wait() { shards_.set_need(ShardReport::Need::none); }
+    void end_shard_wait() { shards_.set_waiting(false); }
     /// See SampleReport.
     std::uint64_t first_batches = 0;
 
@@ -124,6 +124,7 @@ private:
     };
 
     std::uint64_t end_of(std::uint64_t step) const;
+    std::uint64_t fewest_kept() const;
     void measure(const Round &round, const SampleReport &own, const SampleAccount::Deal &deal);
     void scale_rate(const Round &round, double power);
 

@@ -94,6 +94,10 @@ std::uint64_t SampleAccount::done() const {
 void SampleAccount::add_slots(std::size_t count) {
     slots_.resize(slots_.size() + count);
     shards_.set_slots(slots_.size());
+    forget_failures();
+}
+
+void SampleAccount::forget_failures() {
     for (Slot &slot : slots_)
         slot.failures = 0;
 }
@@ -117,11 +121,10 @@ SampleAccount::Deal SampleAccount::follow(std::span<const SampleReport> reports,
     }
     slots_ = std::move(staying);
     tidy_free();
-    lend_shards(reports, present);
     if (done() == end_) {
         deal.ends_epoch = begin_ != end_;
         begin_ = end_;
-        add_slots(0);
+        forget_failures();
     }
     const std::uint64_t end = std::min({length, kMostPlaces, (begin_ / data_.samples + 1) * data_.samples});
     if (end > end_) {
@@ -129,18 +132,30 @@ SampleAccount::Deal SampleAccount::follow(std::span<const SampleReport> reports,
         end_ = end;
     }
     deal_out(present, steps, deal);
+    lend_shards(reports, present, deal);
     return deal;
 }
 
-/// `present` has the settled reports of the members that stay.
-void SampleAccount::lend_shards(std::span<const SampleReport> reports, std::span<const SampleReport> present) {
+/// `present` has the settled reports of the members that stay. The run is stuck if, after the `deal`, its only unused samples are
+/// with broken members, or with members that wait for a shard and cannot pass those samples on.
+void SampleAccount::lend_shards(std::span<const SampleReport> reports, std::span<SampleReport> present, const Deal &deal) {
+    using Need = ShardReport::Need;
+    const std::uint64_t broken_from = fewest_failures() + kMostFailures;
+    bool is_stuck = true;
+    for (std::size_t i = 0; i < present.size(); ++i) {
+        SampleReport &one = present[i];
+        const std::uint64_t dealt = samples_in(slots_[i].queue);
+        const bool has_only_its_step = one.shards.need == Need::waits_with_samples && dealt == one.kept;
+        const bool has_no_relief = one.step_us == SampleReport::kNeverUs && deal.quotas[i] >= dealt;
+        const bool must_train = one.shards.need != Need::none && dealt != one.used && (has_only_its_step || has_no_relief);
+        if (one.shards.need != Need::none) one.shards.need = must_train ? Need::waits_with_samples : Need::waits;
+        is_stuck &= must_train || dealt == one.used || slots_[i].failures >= broken_from;
+    }
     std::vector<const ShardReport *> of_slots;
+    auto next = present.begin();
     for (const SampleReport &one : reports)
-        of_slots.push_back(one.is_present() ? &one.shards : nullptr);
-    const auto cannot_step = [](const SampleReport &one) {
-        return one.kept == one.used || one.shards.need == ShardReport::Need::waits_in_step;
-    };
-    shards_.follow(of_slots, free_.empty() && std::ranges::all_of(present, cannot_step));
+        of_slots.push_back(one.is_present() ? &(next++)->shards : nullptr);
+    shards_.follow(of_slots, is_stuck);
 }
 
 /// Afterwards `used` and `kept` count from the new head. Only a member that is as sound as any other blames the samples.

@@ -152,9 +152,10 @@ private:
     };
 
     std::uint64_t fewest_failures() const;
+    void forget_failures();
     void settle(Slot &slot, SampleReport &report, bool is_sound, Deal &deal);
     void tidy_free();
-    void lend_shards(std::span<const SampleReport> reports, std::span<const SampleReport> present);
+    void lend_shards(std::span<const SampleReport> reports, std::span<SampleReport> present, const Deal &deal);
     void deal_out(std::span<const SampleReport> reports, std::uint64_t steps, Deal &deal);
 
     Data data_;

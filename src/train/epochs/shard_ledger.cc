@@ -90,10 +90,12 @@ void ShardLedger::follow(std::span<const ShardReport *const> reports, bool is_st
     if (list_.count == 0) return;
     // A member that waits in vain makes the others return their spare shards with their next reports.
     const bool has_no_way_out = is_stuck && std::ranges::none_of(present, keeps_spare);
-    for (std::size_t i = 0; i < slots_.size(); ++i) {
-        if (present[i]->need == ShardReport::Need::none || present[i]->list != list_ || unread_in(slots_[i]) != 0) continue;
-        const bool must_step = has_no_way_out && present[i]->need == ShardReport::Need::waits_in_step;
-        is_scarce_ |= !lend(slots_[i], must_step || !has_unread());
+    for (const auto need : {ShardReport::Need::waits_with_samples, ShardReport::Need::waits}) {
+        const bool must_step = has_no_way_out && need == ShardReport::Need::waits_with_samples;
+        for (std::size_t i = 0; i < slots_.size(); ++i) {
+            if (present[i]->need != need || present[i]->list != list_ || unread_in(slots_[i]) != 0) continue;
+            is_scarce_ |= !lend(slots_[i], must_step || !has_unread());
+        }
     }
     // The members take turns, so that none collects the last shards of a pass.
     for (bool has_lent = true; has_lent && lent < kManyLoans;) {

@@ -47,8 +47,8 @@ struct ShardReport {
 
     enum class Need : std::uint8_t {
         none,
-        waits,         ///< The program waits for a shard.
-        waits_in_step  ///< It also has samples of the account, which no other member can take over.
+        waits,              ///< The program waits for a shard.
+        waits_with_samples  ///< It also has samples of the account, and no other member can take any of them over.
     };
 
     ShardList list{};
@@ -76,7 +76,7 @@ public:
 
     void set_slots(std::size_t count) { slots_.resize(count); }
     /// Takes one report for each slot, which is null for a lost member. The slots of lost members are removed. `is_stuck` means
-    /// that only members who wait within a step have samples left.
+    /// that the run makes no progress until the members that wait with samples get a shard.
     void follow(std::span<const ShardReport *const> reports, bool is_stuck);
 
     /// Appends nothing if no member has asked for shards. Without `with_slots`, all loans are stored as free.

@@ -20,7 +20,7 @@ ShardShare::Loans ShardShare::open(const ShardList &list, const Loans &loans, st
             if (progress.is_open != is_open || progress.is_read() || progress.is_returning) continue;
             if (!is_open && unread.size() >= wanted) break;
             progress.is_open = true;
-            unread.push_back(loan);
+            unread.push_back({loan.place, std::max(loan.position, progress.given & ShardReport::kPosition)});
         }
     }
     return unread;
@@ -40,8 +40,8 @@ void ShardShare::end_step(std::uint64_t number) {
         progress.add_to(number);
 }
 
-void ShardShare::set_need(ShardReport::Need need) {
-    need_ = need;
+void ShardShare::set_waiting(bool is_waiting) {
+    is_waiting_ = is_waiting;
     has_reported_need_ = false;
     has_waited_in_vain_ = false;
 }
@@ -49,13 +49,14 @@ void ShardShare::set_need(ShardReport::Need need) {
 /// A peer asks for twice the shards that it has lately finished between two averages, so that its program does not wait.
 ShardReport ShardShare::report(const Loans &loans, std::uint64_t whole_step, bool is_scarce) {
     usually_finished_ = std::max(std::exchange(finished_, 0), 3 * usually_finished_ / 4);
-    has_reported_need_ = need_ != ShardReport::Need::none;
-    ShardReport out{list_, is_scarce ? 0 : wanted_open_ + 2 * usually_finished_ + 1, need_};
+    has_reported_need_ = is_waiting_;
+    ShardReport out{list_, is_scarce ? 0 : wanted_open_ + 2 * usually_finished_ + 1,
+                    is_waiting_ ? ShardReport::Need::waits : ShardReport::Need::none};
     for (const ShardLoan &loan : loans) {
         Progress &progress = by_place_[loan.place];
         for (; !progress.steps.empty() && progress.steps.front().first <= whole_step; progress.steps.pop_front())
             progress.whole = progress.steps.front().second;
-        progress.is_returning |= is_scarce && !progress.is_open && need_ == ShardReport::Need::none;
+        progress.is_returning |= is_scarce && !progress.is_open && !is_waiting_;
         out.marks.push_back(progress.whole | (progress.is_read() ? ShardReport::kRead : 0) |
                             (progress.is_returning ? ShardReport::kReturned : 0) | (progress.is_open ? 0 : ShardReport::kSpare));
     }

@@ -1,7 +1,7 @@
 // One program's progress through the shards that the run has lent to its peer (shard_ledger.h). Pure.
 //
 // Guarantee: the program never opens a shard that its peer has offered to return. A reported position counts only the samples of
-// steps that an average contains.
+// steps that an average contains, or that the run has left out. The run replaces such steps with steps on further samples.
 #pragma once
 
 #include <map>
@@ -14,15 +14,16 @@ class ShardShare {
 public:
     using Loans = ShardLedger::Loans;
 
-    /// Opens further ones of the peer's `loans`, until the program has `wanted` unread shards. Returns all of those.
+    /// Opens further ones of the peer's `loans`, until the program has `wanted` unread shards. Returns all of those, each with
+    /// the position at which the program must continue. That position goes back if the peer has been out of the run.
     Loans open(const ShardList &list, const Loans &loans, std::uint64_t wanted);
     /// Records that the program has got `position` samples of a shard, or all of them. They belong to its next step, or to
     /// `step` if that is given. A shard that the peer no longer has is ignored.
     void note(std::uint64_t place, std::uint64_t position, bool is_read, std::optional<std::uint64_t> step);
     void end_step(std::uint64_t number);
     /// Records whether the program waits for a shard.
-    void set_need(ShardReport::Need need);
-    ShardReport::Need need() const { return need_; }
+    void set_waiting(bool is_waiting);
+    bool is_waiting() const { return is_waiting_; }
     /// Returns whether the program has waited for a whole average, so that others should make its steps.
     bool is_starved() const { return has_waited_in_vain_; }
 
@@ -51,7 +52,7 @@ private:
     /// The number of shards that the program has finished since the last report, and the recent peak of that number.
     std::uint64_t finished_ = 0;
     std::uint64_t usually_finished_ = 0;
-    ShardReport::Need need_ = ShardReport::Need::none;
+    bool is_waiting_ = false;
     bool has_reported_need_ = false;
     bool has_waited_in_vain_ = false;
 };

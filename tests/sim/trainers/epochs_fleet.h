@@ -48,6 +48,8 @@ struct Script {
     /// With shards, the samples are those of a stream, and each batch has one. `steps` can end the run before the stream's end.
     std::uint64_t shards = 0;
     std::uint64_t steps = 0;
+    /// The stream has only this part of the samples, so the run needs this many passes.
+    std::uint64_t passes = 1;
     /// If set, the program asks for a shard only after the run has given it a step.
     bool opens_shard_in_step = false;
 
@@ -135,14 +137,16 @@ struct Program {
         while (trains() && status.inner_steps < (script.steps != 0 ? script.steps : script.total())) {
             train::ShardLedger::Loans open;
             call([&] { return trainer->sampling().take_shards(list, 1, open); });
-            if (!open.empty() && (!shard || shard->place != open.front().place)) shard = open.front();
-            if (!open.empty()) return true;
+            if (!open.empty()) {
+                shard = open.front();
+                return true;
+            }
             call([&] { return trainer->sampling().await_shards(list, 1, false, ""); });
         }
         return false;
     }
     std::uint64_t read_from_shard() {
-        const std::uint64_t size = script.samples / script.shards;
+        const std::uint64_t size = script.samples / script.passes / script.shards;
         const std::uint64_t sample = shard->place % script.shards * size + shard->position++;
         call([&] {
             return trainer->report(
@@ -196,6 +200,8 @@ struct Program {
     bool is_killed = false;
 };
 
+enum class Fault : std::uint8_t { none, kill, notice, master, link, not_finite, broken, outlier, hang, outage, count };
+
 struct Fleet {
     explicit Fleet(Script given)
         : script(std::move(given)), simulation(script.seed, {.delay_max = script.delay}, milliseconds(1)) {
@@ -220,6 +226,15 @@ struct Fleet {
         for (std::size_t part = 0; part < script.processes; ++part)
             of(machine, part).is_killed = true;
         if (!of(machine).process->dead()) simulation.kill(*of(machine).process);
+    }
+    /// Hits machine 1 or the master with `fault`, unless that is a fault of a program. The master restarts after `down`.
+    void inject(Fault fault, Duration down) {
+        Process &victim = *of(1).process;
+        if (fault == Fault::kill) kill(1);
+        if (fault == Fault::notice) victim.has_notice = true;
+        if (fault == Fault::master) simulation.restart_master(down);
+        if (fault == Fault::link) simulation.break_link(victim, *of(0).process);
+        if (fault == Fault::outage) simulation.cut_off(victim, seconds(12));
     }
     /// The other process of a killed island can wait for it after the run's end.
     bool has_survivors_at_work() const {

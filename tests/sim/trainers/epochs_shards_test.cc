@@ -64,20 +64,72 @@ TEST(Shards, SpareShardsAreReadBeforeTheNextPass) {
     }
 }
 
-/// No other machine can make a step that has begun, so the run repeats samples if all shards are open.
+/// No other machine can make a step that has begun, so only such steps may repeat samples when all shards are open.
 TEST(Shards, RunEndsWhenAllShardsAreOpen) {
-    for (std::uint64_t steps = 111; steps <= 120; ++steps) {
-        SCOPED_TRACE(steps);
-        Script script = stream_of({{}, {.step = milliseconds(30 + steps % 7)}, {.step = milliseconds(45)}}, 12);
+    for (std::uint64_t seed = 1; seed <= 24 * seeds(); ++seed) {
+        SCOPED_TRACE(seed);
+        std::mt19937_64 random(seed);
+        const std::uint64_t accumulates = std::array{1U, 3U, 4U}.at(random() % 3);
+        std::vector<Machine> machines(2 + random() % 3, {.accumulates = accumulates, .division = Machine::Division::followed});
+        for (Machine &machine : machines)
+            machine.step = milliseconds(20 + random() % 40);
+        Script script = stream_of(machines, std::array{4U, 6U, 12U}.at(random() % 3));
+        script.seed = seed;
         script.samples = 120;
-        script.steps = steps;
+        script.steps = 120 - random() % 30;
+        script.scales_rate = true;
         script.opens_shard_in_step = true;
         Fleet fleet(script);
         fleet.run();
         const std::vector<int> reads = reads_of(fleet);
-        EXPECT_EQ(std::reduce(reads.begin(), reads.end()), steps) << fleet.log;
-        EXPECT_LE(std::ranges::count(reads, 0), 2 * 9) << "the unread samples are not only the rest of two open shards";
+        ASSERT_EQ(std::reduce(reads.begin(), reads.end()), script.steps) << fleet.log;
+        EXPECT_LE(std::ranges::count(reads, 2), machines.size() * accumulates);
     }
+}
+
+/// The broken machine gets almost no steps, so it would never finish its shard.
+TEST(Shards, BrokenMachineDoesNotHoldUpThePass) {
+    Script script = stream_of({{}, {}, {.fails_from = 2, .fails_for = SIZE_MAX}}, 3);
+    Fleet fleet(script);
+    EXPECT_LT(fleet.run(), 960 * 0.04);
+    EXPECT_TRUE(fleet.of(0).outcome) << fleet.log;
+    EXPECT_EQ(fleet.of(0).status.inner_steps, 960U);
+}
+
+void stream_with_drawn_fault(std::uint64_t seed) {
+    SCOPED_TRACE("seed " + std::to_string(seed));
+    std::mt19937_64 random(seed);
+    const auto fault = static_cast<Fault>(seed % static_cast<unsigned>(Fault::count));
+    std::vector<Machine> machines(3 + random() % 2, {.accumulates = 1 + random() % 4, .division = Machine::Division::followed});
+    for (Machine &machine : machines)
+        machine.step = milliseconds((fault == Fault::outage ? 200 : 30) + random() % 100);
+    machines.back().at = milliseconds(random() % 2 * 800);
+    Machine &faulty = machines[1];
+    if (fault >= Fault::not_finite && fault <= Fault::outlier) faulty.fails_from = 2 + random() % 30;
+    if (fault == Fault::broken) faulty.fails_for = SIZE_MAX;
+    if (fault == Fault::outlier) faulty.fault = 1e6F;
+    faulty.pauses_at = fault == Fault::hang ? 1 + random() % 60 : 0;
+    faulty.pause = seconds(25);
+    const std::uint32_t processes = fault != Fault::outage && random() % 4 == 0 ? 2 : 1;
+    Script script = stream_of(machines, std::array{2U, 4U, 20U}.at(random() % 3), processes);
+    script.seed = seed;
+    script.min_peers = 2;
+    script.samples = 240;
+    script.steps = 240 - random() % 2 * (random() % 40);
+    script.passes = 1 + random() % 3;
+    script.scales_rate = true;
+    script.opens_shard_in_step = random() % 2 == 0;
+    Fleet fleet(script);
+    const std::size_t at = 1 + random() % 50;
+    fleet.run([&] { return fleet.of(1).read.size() >= at; }, [&] { fleet.inject(fault, milliseconds(300)); });
+    EXPECT_TRUE(fleet.of(0).outcome) << fleet.of(0).outcome.what();
+    EXPECT_EQ(fleet.of(0).status.inner_steps, script.steps) << fleet.log;
+    EXPECT_EQ(fleet.of(0).w, fleet.of(2).w);
+}
+
+TEST(Shards, RunEndsWithDrawnLoopsAndFaults) {
+    for (const std::uint64_t seed : thinned_seeds(20 * seeds()))
+        stream_with_drawn_fault(seed);
 }
 
 TEST(Shards, FourMachinesEndSooner) {
@@ -107,6 +159,19 @@ TEST(Shards, LostShardContinuesAtThePositionOfTheModel) {
         ASSERT_LE(repeated, killed_at == 235 ? 200 : lost.size());
         for (const std::uint64_t sample : std::span(lost).last(repeated))
             EXPECT_EQ(reads[sample], 2) << "other samples than the lost machine's last ones are repeated";
+    }
+}
+
+/// The machine usually gets its own shard again, and must go back to the position of the model.
+TEST(Shards, OutageLosesNoSample) {
+    for (const std::size_t cut_at : {30U, 100U, 170U}) {
+        Script script = stream_of({{.step = milliseconds(120)}, {.step = milliseconds(120)}}, 2);
+        script.min_peers = 1;
+        Fleet fleet(script);
+        fleet.run([&] { return fleet.of(1).read.size() >= cut_at; },
+                  [&] { fleet.simulation.cut_off(*fleet.of(1).process, seconds(12)); });
+        EXPECT_GT(std::ranges::max(reads_of(fleet)), 1) << "the outage has lost no step";
+        EXPECT_EQ(missing_in(fleet.of(0)), 0U) << fleet.log;
     }
 }
 
@@ -143,7 +208,7 @@ TEST(ShardLedger, StuckMemberWaitsForASpareShard) {
     using Loans = train::ShardLedger::Loans;
     train::ShardLedger ledger;
     ledger.set_slots(2);
-    ShardReport stuck{{3, 7}, 1, ShardReport::Need::waits_in_step};
+    ShardReport stuck{{3, 7}, 1, ShardReport::Need::waits_with_samples};
     ShardReport idle{{3, 7}, 2};
     const std::array<const ShardReport *, 2> reports{&stuck, &idle};
     ledger.follow(reports, false);
@@ -164,6 +229,17 @@ TEST(ShardLedger, StuckMemberWaitsForASpareShard) {
     idle.marks = {0};
     ledger.follow(reports, true);
     EXPECT_EQ(ledger.loans(0), Loans{{3}}) << "all shards are open, so the next pass must begin";
+}
+
+TEST(ShardLedger, MemberWithSamplesGetsTheLastShard) {
+    using train::ShardReport;
+    train::ShardLedger ledger;
+    ledger.set_slots(2);
+    const ShardReport idle{{1, 7}, 1, ShardReport::Need::waits};
+    const ShardReport stuck{{1, 7}, 1, ShardReport::Need::waits_with_samples};
+    ledger.follow(std::array{&idle, &stuck}, true);
+    EXPECT_EQ(ledger.loans(0), train::ShardLedger::Loans{});
+    EXPECT_EQ(ledger.loans(1), train::ShardLedger::Loans{{0}});
 }
 
 TEST(ShardLedger, AnyWordsAreRefusedOrPackAgain) {

@@ -55,8 +55,6 @@ TEST(Epochs, HoldWhereverAPeerIsKilled) {
     }
 }
 
-enum class Fault : std::uint8_t { none, kill, notice, master, link, not_finite, broken, outlier, hang, outage, count };
-
 void train_with_drawn_fault(std::uint64_t seed, bool has_gaps = false) {
     SCOPED_TRACE("seed " + std::to_string(seed));
     std::mt19937_64 random(seed);
@@ -82,17 +80,8 @@ void train_with_drawn_fault(std::uint64_t seed, bool has_gaps = false) {
     for (Machine &machine : script.machines)
         machine.gap = has_gaps && random() % 4 != 0 ? within(200) : Duration{};
     Fleet fleet(script);
-    TrainerSimulation &simulation = fleet.simulation;
-    Process &victim = *fleet.of(1).process;
-    const Time at = simulation.now() + milliseconds(500) + within(2500);
-    fleet.run([&] { return simulation.now() >= at; },
-              [&] {
-                  if (fault == Fault::kill) fleet.kill(1);
-                  if (fault == Fault::notice) victim.has_notice = true;
-                  if (fault == Fault::master) simulation.restart_master(within(700));
-                  if (fault == Fault::link) simulation.break_link(victim, *fleet.of(0).process);
-                  if (fault == Fault::outage) simulation.cut_off(victim, seconds(12));
-              });
+    const Time at = fleet.simulation.now() + milliseconds(500) + within(2500);
+    fleet.run([&] { return fleet.simulation.now() >= at; }, [&] { fleet.inject(fault, within(700)); });
     fleet.check(fault == Fault::none || fault == Fault::master || fault == Fault::link ? SIZE_MAX : 1);
 }
 

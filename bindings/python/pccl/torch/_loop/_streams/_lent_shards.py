@@ -80,8 +80,6 @@ class _OpenShard:
         self.pieces = pieces
         self.position = position
         """The number of the shard's samples that the program or the model has got."""
-        self.trained = position
-        """The position that the run has last reported. It stays between its earlier value and `position` during one loan."""
         self.waiting: collections.deque[Any] = collections.deque()
         """The samples that have been read, and are in no batch yet."""
         self.has_more = True
@@ -136,9 +134,7 @@ class LentShards:
         """Opens new shards, and forgets those that the run has taken back or moved while this peer was away."""
         loans = {loan.place: loan for loan in self._loans.open(self._wanted())}
         for place, shard in list(self._open.items()):
-            if place in loans and shard.trained <= loans[place].position <= shard.position:
-                shard.trained = loans[place].position
-            else:
+            if place not in loans or loans[place].position != shard.position:
                 del self._open[place]
         for place in sorted(loans.keys() - self._open.keys()):
             self._open[place] = _OpenShard(self._pieces_of(loans[place]), loans[place].position)

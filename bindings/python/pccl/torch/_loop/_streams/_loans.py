@@ -19,7 +19,7 @@ class Loan(NamedTuple):
     place: int
     """The number of the pass times the number of shards, plus the index of the shard."""
     position: int
-    """The number of the shard's samples that the model has already."""
+    """The number of the shard's samples that this program or the model has already."""
 
 
 class Loans:
