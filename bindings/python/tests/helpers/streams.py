@@ -48,6 +48,13 @@ class Shuffled(Plain):
         yield from buffer
 
 
+class Drawn(Plain):
+    """Draws its rows with the global random numbers."""
+
+    def __iter__(self):
+        return (row(random.choice(self.numbers)) for _ in itertools.count())
+
+
 class Unsteady(Sharded):
     """Drops other rows in each process."""
 

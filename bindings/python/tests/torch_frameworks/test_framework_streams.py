@@ -1,12 +1,15 @@
 """The callbacks share max_steps and limit_train_batches, and divide a stream."""
 
 import collections
+import itertools
 import os
+import random
 
+import pccl.torch
 import pytest
 import torch
 from frameworks import BATCH, WithLightning, WithTransformers, in_processes
-from streams import Plain, Sharded, Unsteady, work
+from streams import Drawn, Plain, Sharded, Shuffled, Unsteady, work
 
 STEPS = 60
 DATA = {
@@ -62,6 +65,39 @@ def train_in_island(number, folder, settings, data):
 def test_processes_of_a_machine_divide_its_batches(master, tmp_path, data):
     results = in_processes(4, train_in_island, tmp_path, {"master": master, "min_peers": 2}, data)
     assert max(check(results, STEPS, 2 * STEPS * BATCH).values()) == 1
+
+
+def read_in_island(number, master, folder, dataset, seed_of_rank, loading):
+    torch.distributed.init_process_group("gloo", f"file://{folder}/store", rank=number, world_size=2)
+    random.seed(number * seed_of_rank)
+    torch.manual_seed(number * seed_of_rank)
+    model = torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(3, 1))
+    loader = torch.utils.data.DataLoader(dataset, 4, **loading)
+    read = []
+    with pccl.torch.Participant(model, master=master, loader=loader, max_steps=9) as peer:
+        for batch in peer.batches():
+            read += batch["labels"].tolist()
+            peer.step()
+    return read
+
+
+class ShuffledAndDivided(Shuffled):
+    def __iter__(self):
+        return itertools.islice(super().__iter__(), torch.distributed.get_rank(), None, 2)
+
+
+@pytest.mark.parametrize(
+    ("dataset", "seed_of_rank", "loading"),
+    [
+        (Drawn(2**24), 1, {}),
+        (Drawn(2**24), 1, {"num_workers": 1, "persistent_workers": True, "multiprocessing_context": "fork"}),
+        (ShuffledAndDivided(72), 0, {}),
+    ],
+    ids=["drawn", "drawn by a worker", "divided"],
+)
+def test_processes_read_different_samples_of_a_random_stream(master, tmp_path, dataset, seed_of_rank, loading):
+    first, second = in_processes(2, read_in_island, master, tmp_path, dataset, seed_of_rank, loading)
+    assert len(first) == len(second) == 36 and set(first).isdisjoint(second)
 
 
 def test_processes_need_not_find_the_same_samples(master, tmp_path):

@@ -57,8 +57,16 @@ class Program:
 
 
 def together(master, programs, loop=None):
+    """Each program waits after its first step until all have made one, so that a late one still gets a part of the work."""
+    have_stepped = threading.Barrier(len(programs), timeout=60)
+
+    def meet(program):
+        program.after = lambda program: None
+        have_stepped.wait()
+
     for program in programs:
         program.settings["min_peers"] = len(programs)
+        program.after = meet
     all_at_once(*(lambda program=program: program.train(master, loop) for program in programs))
     assert all(program.read and torch.equal(program.model.weight, programs[0].model.weight) for program in programs)
     return collections.Counter(number for program in programs for number in program.read)
@@ -150,6 +158,18 @@ def test_batches_of_other_tokens_differ():
     assert not own.difference(same.samples) and "the first batch is not the same" in own.difference(other.samples)
 
 
+class Noise(Tokens):
+    def __iter__(self):
+        generator = torch.Generator().manual_seed(self.seed)
+        return (torch.randn(1024, generator=generator) for _ in itertools.count())
+
+
+def test_large_batches_of_other_floats_differ():
+    loaders = [DataLoader(Noise(seed), 1024) for seed in (0, 0, 1)]
+    own, same, other = (open_stream(loader, None, Readers(), is_common=True) for loader in loaders)
+    assert not own.difference(same.samples) and "is not the same" in own.difference(other.samples)
+
+
 def test_process_keeps_a_stream_that_cannot_be_compared():
     class Second(Readers):
         def place(self):
@@ -166,7 +186,7 @@ def test_key_has_the_order_of_shards_and_not_their_folder(make):
     assert own == moved != turned
 
 
-@pytest.mark.parametrize("position", [4, 40])
+@pytest.mark.parametrize("position", [4, 20, 40])
 def test_shard_that_is_lent_again_continues_at_the_run_s_position(position):
     loans = [(0, 20)]
     status = types.SimpleNamespace(world_size=1, seed=0)
@@ -209,6 +229,8 @@ def test_other_stream_is_refused(master, make):
 
 def test_shard_of_a_lost_machine_returns(master):
     def fail(program):
+        if len(program.read) == 100:
+            program.peer.method.synchronize()
         if len(program.read) >= 300:
             raise InterruptedError
 
@@ -232,10 +254,10 @@ def test_own_loop_gets_its_own_files(master, loop, steps):
 
 
 def test_machine_that_needs_a_file_within_the_last_steps_begins_the_next_pass(master):
-    """No other machine can make a step that has begun, and all files are taken. Only the run's last steps repeat samples."""
+    """No other machine can make a step that has begun, and all files are taken. Only such a step repeats a sample."""
     programs = [Program(max_steps=120) for _ in range(3)]
     assert together(master, programs, Program.next_of_files).total() == 120
-    earlier = [number for program in programs for number in program.read[:-10]]
+    earlier = [number for program in programs for number in program.read[:-1]]
     assert len(earlier) == len(set(earlier))
 
 

@@ -143,23 +143,26 @@ os.register_at_fork(after_in_child=_renew_lock)
 
 
 @contextlib.contextmanager
-def process_seeded(number: int) -> Iterator[None]:
-    """Seeds the global generators of PyTorch (CPU), Python and NumPy for a `with` block, and restores them afterwards."""
+def process_seeded(number: int, variants: Sequence[int] = (0, 0, 0)) -> Iterator[None]:
+    """Seeds the global generators of PyTorch (CPU), Python and NumPy for a `with` block, and restores them afterwards.
+
+    Each of the three gets other numbers with another one of `variants`."""
+    of_torch, of_python, of_numpy = (number ^ 0x9E3779B1 * variant % 2**32 for variant in variants)
     with _OF_PROCESS:
         before = _random.state()
-        torch.default_generator.manual_seed(number)
-        random.seed(number)
+        torch.default_generator.manual_seed(of_torch)
+        random.seed(of_python)
         if numpy := sys.modules.get("numpy"):
-            numpy.random.seed(number)
+            numpy.random.seed(of_numpy)
         try:
             yield
         finally:
             _random.restore(before)
 
 
-def with_own_random[T](items: Iterable[T], seed: int) -> Iterator[T]:
-    """Yields the items, which are made with global random numbers of their own. Those depend only on `seed`."""
-    with process_seeded(seed):
+def with_own_random[T](items: Iterable[T], seed: int, variants: Sequence[int] = (0, 0, 0)) -> Iterator[T]:
+    """Yields the items, which are made with global random numbers of their own. Those depend only on the arguments."""
+    with process_seeded(seed, variants):
         iterator = iter(items)
         own = _random.of_host()
     while True:

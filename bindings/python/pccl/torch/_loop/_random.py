@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import random
 import sys
+from collections.abc import Callable
 from typing import Any
 
 import torch
@@ -70,6 +71,15 @@ def mark() -> dict[str, Any]:
     """Returns the seed and the states of the global random generators, in a form that `has_drawn_since` can compare."""
     seed = {"seed": torch.initial_seed()}
     return seed | {name: one.tolist() if torch.is_tensor(one) else one for name, one in state().items()}
+
+
+def first_equals(gather: Callable[[Any], list[Any]]) -> list[int]:
+    """Returns, for each generator of `of_host`, the index of the first process in which it has the same state as in this one.
+
+    `gather` returns the values that all processes pass to it."""
+    states = mark()
+    own = [hashlib.sha256(ascii(states.get(name)).encode()).digest() for name in ("torch", "python", "numpy")]
+    return [of_all.index(one) for one, of_all in zip(own, zip(*gather(own), strict=True), strict=True)]
 
 
 def _continues(now: Any, before: Any) -> bool:

@@ -49,6 +49,9 @@ def _summary_of(values: torch.Tensor, is_batch: bool) -> Summary:
         return _digest(values.flatten().tolist())
     numbers = values.flatten().double().nan_to_num(0, 0, 0)
     means = [block.mean().item() for block in numbers.chunk(_BLOCKS)]
+    if is_batch and of_sample:
+        # The means of a large batch are close to those of any other batch.
+        means += [block.mean().item() for block in numbers[: of_sample.numel()].chunk(_BLOCKS)]
     return [list(values.shape), numbers.square().mean().sqrt().item(), means]
 
 

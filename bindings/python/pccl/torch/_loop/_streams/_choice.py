@@ -9,6 +9,7 @@ from torch.utils.data import DataLoader, IterableDataset
 from ...._tensors import _type_of
 from ..._trainer._calls import LoopCalls
 from ..._trainer._readers import Readers
+from .. import _random
 from .._data_order import base_loader
 from .._samples import Samples, differing_field, summary_of
 from ._lent_shards import LentShards
@@ -53,7 +54,9 @@ def open_stream(loader: Any, calls: LoopCalls, readers: Readers, is_common: bool
     if all(readers.gather(shards is not None)) and shards and is_one_stream(samples := shards.probe()):
         return Stream(LentShards(base, shards, calls, readers), samples)
     sharing = readers if is_dispatched and not splits_batches else Readers()
-    source = Skipping(loader if splits_batches else base, is_common, sharing)
+    # Processes with equal seeds can divide one shuffled stream, and those with different seeds can draw different samples.
+    variants = (0, 0, 0) if is_dispatched else _random.first_equals(readers.gather)
+    source = Skipping(loader if splits_batches else base, is_common, sharing, variants)
     fields = summary_of(source.first, is_batch=True).items()
     samples = {name.replace("sample", "the first batch", 1): [field] for name, field in fields}
     # A position has one batch for each process, so machines with other numbers of them would disagree on its samples.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import collections
 import itertools
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import torch
@@ -30,13 +30,15 @@ def _bytes_in(batch: Any) -> int:
 class Skipping:
     """Gives the program the batch at each position that the run assigns. The stream begins again at its end."""
 
-    def __init__(self, loader: Iterable[Any], skips: bool, readers: Readers) -> None:
+    def __init__(self, loader: Iterable[Any], skips: bool, readers: Readers, variants: Sequence[int]) -> None:
         """`skips` says that all machines have the same stream. Otherwise each one reads all of its own.
 
-        A position has one batch of the loader for each process of `readers`. The first one reads them all."""
+        A position has one batch of the loader for each process of `readers`. The first one reads them all.
+        `variants` selects the random numbers of a common stream, as in `process_seeded`."""
         self._loader = loader
         self._skips = skips
         self._readers = readers
+        self._variants = variants
         self._batches = self._passes()
         self.first = next(self._batches)
         self._batches = itertools.chain([self.first], self._batches)
@@ -53,7 +55,7 @@ class Skipping:
         for number in itertools.count():
             set_epoch(self._loader, number)
             # A stream that shuffles itself with the global random numbers must do so equally at all machines.
-            batches = with_own_random(self._loader, number) if self._skips else iter(self._loader)
+            batches = with_own_random(self._loader, number, self._variants) if self._skips else iter(self._loader)
             with torch.device("cpu"):
                 first = list(itertools.islice(batches, 1))
             if not first:
