@@ -101,7 +101,7 @@ def _unfreeze(peer, communicator):
     layers = torch.nn.Sequential(*(torch.nn.Linear(600, 600) for _ in range(4)))
     hook = pccl.torch.ddp_hook(communicator)
     data = torch.randn(8, 600)
-    for is_trained in (False, True):
+    for is_trained in (False, True, False, True):
         layers[3].requires_grad_(is_trained)
         layers.zero_grad()
         expected = torch.autograd.grad(layers(data).square().mean(), [one for one in layers.parameters() if one.requires_grad])

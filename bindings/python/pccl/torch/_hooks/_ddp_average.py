@@ -45,6 +45,8 @@ class _Step:
         self.places: dict[int, Place] = {}
         """The location of each gradient in its bucket, by the id of its parameter."""
         self.streams = Streams()
+        self.plan: _Plan | None = None
+        """The plan whose parcels are launched. It is a guess until the last bucket has arrived."""
         self.launched = 0
         """The number of parcels whose all-reduce has been handed to the launching thread."""
         self.error: Exception | None = None
@@ -60,8 +62,8 @@ class BucketAverage:
         self._first_tag = first_tag
         self._launcher = ThreadPoolExecutor(max_workers=1, thread_name_prefix="pccl-ddp-launch")
         self._finisher = ThreadPoolExecutor(max_workers=1, thread_name_prefix="pccl-ddp")
-        self._plans: dict[int, _Plan] = {}
-        """The plan of each model, under the id of each of its parameters."""
+        self._plans: dict[frozenset[int], _Plan] = {}
+        """The plan of each model, by the ids of its parameters. The last one was used most recently."""
         self._step = _Step()
 
     def add(self, given: Any) -> torch.futures.Future[torch.Tensor]:
@@ -75,24 +77,29 @@ class BucketAverage:
         step.streams.include(bucket.buffer)
         step.buckets.append(bucket)
         step.places.update(bucket.places)
-        if given.is_last() and not self._has_plan(step):
-            # If the model was wrapped again with other parameters, parcels of its old plan can be in flight. They must end
-            # before the new plan averages all gradients, which leaves those that are averaged already as they are.
-            self._finisher.submit(lambda: None).result()
-            step.launched = 0
-            made = _Plan(step.buckets)
-            self._plans.update(dict.fromkeys(step.places, made))
-        if plan := self._plans.get(id(bucket.parameters[0])):
-            self._launch_complete_parcels(step, plan)
+        if given.is_last():
+            self._confirm_plan(step)
+        elif given.index() == 0:
+            step.plan = next((plan for ids, plan in reversed(self._plans.items()) if ids.issuperset(step.places)), None)
+        if step.plan:
+            self._launch_complete_parcels(step, step.plan)
         if given.is_last():
             self._finisher.submit(self._conclude, step)
             self._step = _Step()
         # DDP sees an exception only if a callback of the future has raised it, so the result passes through a callback.
         return bucket.result.then(lambda done: done.value())
 
-    def _has_plan(self, step: _Step) -> bool:
-        plan = self._plans.get(id(step.buckets[0].parameters[0]))
-        return plan is not None and {id(parameter) for parameter in plan.parameters} == step.places.keys()
+    def _confirm_plan(self, step: _Step) -> None:
+        """Gives a step that has all its buckets the plan with exactly their parameters."""
+        ids = frozenset(step.places)
+        plan = self._plans.pop(ids, None) or _Plan(step.buckets)
+        self._plans[ids] = plan
+        if plan is not step.plan and step.launched:
+            # If the model was wrapped again with other parameters, parcels of its old plan can be in flight. They must end
+            # before the new plan averages all gradients, which leaves those that are averaged already as they are.
+            self._finisher.submit(lambda: None).result()
+            step.launched = 0
+        step.plan = plan
 
     def _launch_complete_parcels(self, step: _Step, plan: _Plan) -> None:
         while step.launched < len(plan.parcels) and all(id(one) in step.places for one in plan.parcels[step.launched]):
