@@ -12,7 +12,7 @@ def test_lines_follow_the_fleet_and_count_samples(monkeypatch, capsys):
     status = SimpleNamespace(world_size=1, blocked_s=0.0, left=False, run_finished=False)
     accumulation = SimpleNamespace(stated=8, size=8, divisor=1)
     shared = SimpleNamespace(places_read=0, position=0, length=200, accumulation=accumulation)
-    tally = _tally.Tally(SimpleNamespace(status=status), shared, announces=True)
+    tally = _tally.Tally(SimpleNamespace(status=status), shared, _replay.Replayer(), announces=True)
     for machines in [1] * 2 + [2] * 20 + [1] * 3:
         status.world_size = accumulation.divisor = machines
         accumulation.size = 8 // machines
@@ -34,7 +34,8 @@ def test_hooks_for_the_steps_of_others_save_no_time(monkeypatch):
     monkeypatch.setattr(_replay, "time", clock)
     status = SimpleNamespace(world_size=2, blocked_s=0.0, left=False, run_finished=False)
     shared = SimpleNamespace(places_read=0, position=0, length=42)
-    tally = _tally.Tally(SimpleNamespace(status=status), shared, announces=False)
+    replayer = _replay.Replayer()
+    tally = _tally.Tally(SimpleNamespace(status=status), shared, replayer, announces=False)
 
     def hook(*_):
         clock.now += 3
@@ -44,6 +45,6 @@ def test_hooks_for_the_steps_of_others_save_no_time(monkeypatch):
         shared.places_read += 1
         shared.position += 2
         tally.note_step()
-        _replay.Replayer().replay([_replay.Call(True, shared.position - 1)], [None], hook)
+        replayer.replay([_replay.Call(True, shared.position - 1)], [None], hook)
         hook()
     assert "has saved about 17 s" in tally.summary()

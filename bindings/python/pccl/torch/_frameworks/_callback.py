@@ -21,6 +21,7 @@ from .._loop._streams._choice import is_stream
 from .._trainer._calls import can_continue, end_if_left
 from .._trainer._methods import AutoDiLoCo
 from .._trainer._trainer import Trainer, TrainerStatus
+from ._replay import Replayer
 from ._tally import Tally
 
 
@@ -43,6 +44,7 @@ class Callback:
     _is_launched = False
     """Whether `pccl-run --share` has attached this callback, and not the program itself."""
     _autosave_folder: AutosaveFolder | None = None
+    _replayer: Replayer
     _join_stage: Literal["before", "checking", "joining"] = "before"
     """How far the start of the training has come. A built-in error while "checking" the arguments would recur at each restart."""
 
@@ -76,6 +78,7 @@ class Callback:
         """Creates the `Participant` whenever training begins.
 
         `program` has the arguments of `Participant` that come from the framework."""
+        self._replayer = Replayer()
         return Participant(self._method, model, _framework=self._framework, **{**program, **self.settings})
 
     def _choose_sharing(self, loaders: list[Any], has_steps: bool, is_possible: bool = True) -> None:
@@ -94,7 +97,7 @@ class Callback:
         loop, parts = loop_of(self.participant, self._framework)
         self._join_stage = "joining"
         method = self.participant.method
-        tally = Tally(method._calls, parts.shared, method._readers.place()[0] == 0) if self._is_launched else None
+        tally = Tally(method._calls, parts.shared, self._replayer, method._readers.place()[0] == 0) if self._is_launched else None
         self._tally = tally
         facts = loop, method._calls, self._is_sharded, tally.note_step if tally else lambda: None
         if folder := self._autosave_folder:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import collections
 import time
 from collections.abc import Callable, Iterable
-from typing import Any, ClassVar, NamedTuple
+from typing import Any, NamedTuple
 
 from .._base._launcher import refusal
 
@@ -100,10 +100,9 @@ class StepHooks:
 class Replayer:
     """Makes the calls for the steps of other peers, and stops the program if they take longer than the run needs for them."""
 
-    total_s: ClassVar[float] = 0.0
-    """The time that this process has spent in such calls."""
-
     def __init__(self) -> None:
+        self.total_s = 0.0
+        """The time that all these calls have taken."""
         self._last_calls = 0
         self._growths = 0
 
@@ -116,7 +115,7 @@ class Replayer:
                 began = time.monotonic()
                 make(owner, number, call)
                 spent_s[index] += time.monotonic() - began  # type: ignore[assignment]
-        Replayer.total_s += spent_s.total()
+        self.total_s += spent_s.total()
         self._growths = self._growths + 1 if len(calls) > _LEAST_GROWTH * self._last_calls > 0 else 0
         self._last_calls = len(calls)
         if self._growths >= 2 and spent_s.total() > _LONGEST_REPLAY_S:

@@ -50,7 +50,8 @@ class _Mark(NamedTuple):
 class Tally:
     """Counts this machine's steps and samples, to announce changes of the run and to estimate the time that sharing has saved."""
 
-    def __init__(self, calls: RunCalls, shared: SharedEpochs | None, announces: bool) -> None:
+    def __init__(self, calls: RunCalls, shared: SharedEpochs | None, replayer: Replayer, announces: bool) -> None:
+        self._replayer = replayer
         self._calls = calls
         self._shared = shared
         self._announces = announces
@@ -66,7 +67,7 @@ class Tally:
 
     def _overhead_s(self) -> float:
         """Returns the time that the program has spent in PCCL's calls, and in its hooks for the other machines' steps."""
-        return self._calls.status.blocked_s + Replayer.total_s
+        return self._calls.status.blocked_s + self._replayer.total_s
 
     def note_step(self) -> None:
         status = self._calls.status

@@ -346,7 +346,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         join = self._join(trainer, pl_module)
         assert self._run_follower is not None
         if self._loop_parts.traits.skips_in_epochs:
-            self._run_follower.hooks = BatchHooks(trainer, self, join.run_step)
+            self._run_follower.hooks = BatchHooks(trainer, self, join.run_step, self._replayer)
         if self._is_behind or self._run_follower.begin(join, bool(self._finished_epochs)):
             self._stop(trainer)
 

@@ -34,11 +34,11 @@ class BatchHooks:
 
     PCCL's callback `own` gets each of Lightning's calls first, and passes it on to this object."""
 
-    def __init__(self, trainer: Any, own: Any, step: int) -> None:
+    def __init__(self, trainer: Any, own: Any, step: int, replayer: Replayer) -> None:
         self._trainer = trainer
         self._own = own
         self._hooks = StepHooks(step)
-        self._replayer = Replayer()
+        self._replayer = replayer
         self._within_batch = contextlib.ExitStack()
         self._last: tuple[Any, Any] | None = None
         """The outputs and the batch of this peer's last step, which stand in for those of other peers."""

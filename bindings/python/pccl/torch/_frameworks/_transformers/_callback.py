@@ -107,7 +107,7 @@ class TransformersCallback(Callback, _transformers.TrainerCallback):  # type: ig
         )
         self.participant = peer
         kind = Feed if self._loop_parts.shared else Follower
-        follower = kind(self, trainer, peer, self._loop, self._loop_parts, epoch_steps)
+        follower = kind(self, trainer, peer, self._loop, self._loop_parts, epoch_steps, self._replayer)
         self._run_follower = follower
         has_best = trainer and args.metric_for_best_model and not self.settings.get("different_data")
         best = Best(trainer, self._is_sharded) if has_best else None

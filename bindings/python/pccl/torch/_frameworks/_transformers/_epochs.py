@@ -24,7 +24,7 @@ from ..._loop._whole_step import multiply_gradients
 from ..._model._optimizer_state import parameters_in
 from ..._model._schedules._schedule import hooked_layer
 from .._patches import Applied, replaced
-from .._replay import Skipped, Skips
+from .._replay import Replayer, Skipped, Skips
 from . import _private as private
 from ._patches import PATCHES
 from ._steps import Follower, make_pacer
@@ -59,8 +59,10 @@ class Feed(Follower):
     A step can have fewer batches than the program has set, at an epoch's end or if the peers split the accumulation. During such
     a step, `gradient_accumulation_steps` is set to the real number, by which the Trainer ends the step."""
 
-    def __init__(self, callback: Any, trainer: Any, peer: Participant, loop: Loop, parts: Parts, epoch_steps: int) -> None:
-        super().__init__(callback, trainer, peer, loop, parts, epoch_steps)
+    def __init__(
+        self, callback: Any, trainer: Any, peer: Participant, loop: Loop, parts: Parts, epoch_steps: int, replayer: Replayer
+    ) -> None:
+        super().__init__(callback, trainer, peer, loop, parts, epoch_steps, replayer)
         assert parts.shared is not None
         self._shared = parts.shared
         self._accumulation = parts.shared.accumulation

@@ -93,7 +93,9 @@ class WorkCounts:
 class Follower:
     """Makes the participant's step after each step of the Trainer, and moves the Trainer's counters to the run's step."""
 
-    def __init__(self, callback: Any, trainer: Any, peer: Participant, loop: Loop, parts: Parts, epoch_steps: int) -> None:
+    def __init__(
+        self, callback: Any, trainer: Any, peer: Participant, loop: Loop, parts: Parts, epoch_steps: int, replayer: Replayer
+    ) -> None:
         """`trainer` is None if the callback is called by a loop that does not belong to a `transformers.Trainer`."""
         self._callback = callback
         self._trainer = trainer
@@ -103,7 +105,7 @@ class Follower:
         self._epoch_steps = epoch_steps
         self._skips = Skips(0)
         self._hooks = StepHooks(0)
-        self._replayer = Replayer()
+        self._replayer = replayer
         self._views = StepViews()
         self._work = WorkCounts(trainer, None)
         self._follows_hooks = trainer is not None and parts.traits.skips_in_epochs
