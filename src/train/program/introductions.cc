@@ -82,7 +82,7 @@ Status introduce(Collectives &collectives, const std::atomic<bool> &interrupted,
         const std::uint64_t source = source_of_record(cards);
         if (source == 0) return {};
         std::string record = source == own.peer && own.can_send != 0 ? program.record() : "";
-        PCCL_TRY(broadcast_bytes(collectives, trainer_tags::kBarrier, source == own.peer, record, kMaxRecordBytes));
+        PCCL_TRY(broadcast_bytes(collectives, trainer_tags::kBarrier, source == own.peer, record));
         out.record = std::move(record);
         return {};
     };

@@ -144,9 +144,11 @@ def test_newcomer_receives_tables_of_any_length(master: str, kind: str, size: in
 
 
 def test_oversized_state_is_refused_with_a_remedy(master: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pccl.torch._model._program_state._MOST_UNPACKED", 100)
-    with pytest.raises(pccl.PCCLError, match="Leave constant tables out"):
-        admit(master, training(5), training(0)).result()
+    monkeypatch.setattr("pccl.torch._model._program_state._MOST_UNPACKED", 5000)
+    member = training(5)
+    member[2].table = torch.rand(5000)
+    with pytest.raises(pccl.PCCLError, match=r"scheduler .*Leave constant tables out"):
+        admit(master, member, training(0)).result()
 
 
 def test_members_continue_if_a_newcomer_cannot_unpack_their_state(master, monkeypatch):

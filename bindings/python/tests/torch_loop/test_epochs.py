@@ -332,6 +332,32 @@ def test_peer_that_stops_before_its_late_validations_has_the_last_buffers(master
     assert all_at_once(*[functools.partial(live, rank) for rank in (0, 1)]) == 2 * means[-1:]
 
 
+def test_large_buffers_are_equal_at_the_end_of_an_epoch(master):
+    def live(rank):
+        model = nn.Linear(1, 1)
+        model.register_buffer("bank", torch.zeros(17 << 20))
+        with Participant(model, master=master, loader=range(4), epochs=2, min_peers=2) as peer:
+            model.bank += 1 + rank
+            for _ in peer.batches():
+                peer.step()
+            return model.bank[-1].item()
+
+    assert all_at_once(*[functools.partial(live, rank) for rank in (0, 1)]) in ([1, 1], [2, 2])
+
+
+def test_newcomer_stops_if_the_run_s_state_is_too_large(master, monkeypatch):
+    def join(program):
+        with pytest.raises(RuntimeError, match=r"could not send the run's objects .*Leave constant tables out"):
+            with program:
+                pass
+
+    monkeypatch.setattr("pccl.torch._model._program_state._MOST_UNPACKED", 5000)
+    programs = [Participant(nn.Linear(1, 1), master=master, total_steps=9, min_peers=2) for _ in range(2)]
+    for program in programs:
+        program.share(table={"text": "x" * 5000})
+    all_at_once(*(functools.partial(join, program) for program in programs))
+
+
 def test_stop_within_an_epoch_keeps_recent_buffers(master):
     """The late peer is the founder, whose buffers all get. The inputs of an epoch have its number as their mean."""
     has_joined, has_stopped = threading.Event(), threading.Event()

@@ -66,7 +66,7 @@ def sync_training(
         PCCLError: INVALID_USAGE if this peer's model differs in names, shapes or types from the run's, or if it was
             trained in another run; the model is then unchanged. Also at a newcomer,
             if the run's optimizer or scheduler keeps objects other than tensors, numbers, strings and containers of them,
-            or if the scheduler and the parameter groups exceed about 50 MB.
+            or if the scheduler and the parameter groups exceed about 190 MB.
     """
     instance(communicator, Communicator, "communicator")
     step = integer(step, "step", 0, _LAST_STEP)
@@ -189,12 +189,8 @@ class _Training:
         parameters = parameters_in([holder_of(self._optimizer)])
         missing = [f"{name} ({why})" for name, why in record.failures.items()]
         missing += [one for name, tree in record.parts.items() for one in unsent(tree, name)]
-        if missing or not packed:
-            why = (
-                f"{', '.join(missing[:4])}. Keep only tensors, numbers, strings, lists and dictionaries in their state_dict()"
-                if missing
-                else "the scheduler and the parameter groups exceed about 50 MB. Leave constant tables out of state_dict()"
-            )
+        if missing:
+            why = f"{', '.join(missing[:4])}. Keep only tensors, numbers, strings, lists and dictionaries in their state_dict()"
             message = f"the state of the run's optimizer and scheduler cannot be received: {why}"
             raise PCCLError(Result.INVALID_USAGE, "sync_training", message)
 
@@ -241,7 +237,7 @@ class _Training:
         if self._record is not None:
             self.is_refused = True
             _load(self._optimizer, self._state, decode(self._record.parts["settings"], _split(self._optimizer)[1]))
-            self.program.adopt(self._record)
+            self.program.load(Scope.RUN, self._record.parts)
             if outside(self._model, [self._optimizer]):
                 _tell(
                     "this peer keeps its own values of the optimizer's parameters outside the module. "

@@ -293,7 +293,7 @@ class EpochLoop(Loop):
         shared = self._shared
         own = self._describe(self._scheduled_at)
         # A peer that is alone receives nothing. It keeps the state that it has loaded from its checkpoint.
-        if "run's epochs" in (record := self._calls.introduction()[0]).parts:
+        if "run's epochs" in (record := self._introduction()[0]).parts:
             self._received = record
         sent = self._received.parts.get("run's epochs")
         is_present = bool(sent and (shared.has_gone_back or sent["epoch"] > shared.epoch))

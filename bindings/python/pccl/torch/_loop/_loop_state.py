@@ -379,17 +379,26 @@ class Loop:
         have."""
         return Position(count, count), None
 
+    def _introduction(self, is_needed: bool = True) -> tuple[Record, int]:
+        """Returns the program state that this peer has received at its last join, and the index of its data order.
+
+        With `is_needed`, it raises if that state is incomplete."""
+        record, stream = self._calls.introduction()
+        if is_needed:
+            record.check()
+        return record, stream
+
     def _restore(self, warmup_steps: int) -> None:
         """Brings the schedulers, the data and the shared objects to the run's position after the join, as `plan_restore`
         decides."""
         count = self._method.status.inner_steps
-        self._received, stream = self._calls.introduction()
+        self._received, stream = self._introduction()
         plan = plan_restore(self.position, self._loaded, *self._positions_in_run(count), stream)
         if plan.source == "member":
             self._final_model.forget()
             _dormant.load(self._model.trained, self._relocate, self._received.parts.get("dormant values", {}))
         self._data.begin(stream, resumes=plan.draws == "continue")
-        self._program.adopt(self._received)
+        self._program.load(Scope.RUN, self._received.parts)
         if plan.objects == "member":
             self._registered.take(self._received.parts.get("objects", {}), count > 0 and self._method.status.world_size > 1)
             self._take_best()
@@ -425,7 +434,7 @@ class Loop:
     def _take_introduction(self) -> None:
         """Loads the shared objects and the best model that a member has sent, after this peer has rejoined the run."""
         before = self._received
-        self._received, _ = self._calls.introduction()
+        self._received, _ = self._introduction(self._method.status.state_received)
         if self._received.parts != before.parts:
             self._take_objects()
             self._take_best()

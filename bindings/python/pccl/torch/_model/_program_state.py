@@ -19,9 +19,11 @@ from .._base._launcher import refusal
 from ._encoding import bytes_of
 
 _MOST_UNPACKED = 256 << 20
+_MOST_PACKED = 576 << 20
+"""The limit of src/train/run/words.h."""
 MOST_ATTACHED = 512 << 20
 """The most bytes of files that can be attached to the record that a newcomer receives. It is limited because each member holds
-the record several times while it travels. The limit in src/train/run/words.h allows this size."""
+the record several times while it travels."""
 
 
 class Scope(enum.Enum):
@@ -64,6 +66,11 @@ class Record:
         self.parts: dict[str, Any] = content.get("parts", {})
         self.failures: dict[str, str] = content.get("failures", {})
         """The reason for each part that the sender could not save, by the part's name."""
+
+    def check(self) -> None:
+        """Raises if the sender has left out a part, so that this peer does not continue with its own version."""
+        for name, why in self.failures.items():
+            raise refusal(RuntimeError(f"this peer cannot join: a member could not send the run's {name} ({why})"))
 
     def take_attached(self, part: str) -> Attached | None:
         """Returns the named part with its files, or None if it is missing. The record then drops the files of all parts."""
@@ -116,7 +123,7 @@ class ProgramState:
             self.loads[name](saved[name])
 
     def record(self) -> bytes:
-        """Returns the parts of `Scope.RUN`, packed for a newcomer. Returns b"" if a receiver would refuse their size."""
+        """Returns the parts of `Scope.RUN`, packed for a newcomer. If they are too large, the record names the largest."""
         parts = {}
         failures = {}
         files = []
@@ -130,12 +137,12 @@ class ProgramState:
                 failures[name] = f"{type(error).__name__}: {error}"
         sizes = [(part, name, len(content)) for part, name, content in files]
         text = json.dumps({"parts": parts, "failures": failures, "files": sizes}).encode()
-        return b"".join([zlib.compress(text, 1), *(content for *_, content in files)]) if len(text) <= _MOST_UNPACKED else b""
-
-    def adopt(self, record: Record) -> None:
-        for name, why in record.failures.items():
-            raise refusal(RuntimeError(f"this peer cannot join: a member could not send the run's {name} ({why})"))
-        self.load(Scope.RUN, record.parts)
+        packed = b"".join([zlib.compress(text, 1), *(content for *_, content in files)])
+        if len(text) <= _MOST_UNPACKED and len(packed) <= _MOST_PACKED:
+            return packed
+        largest = max(parts, key=lambda name: len(json.dumps(parts[name])))
+        why = f"the state has {len(text) >> 20} MiB as text, which is too much. Leave constant tables out of state_dict()"
+        return zlib.compress(json.dumps({"failures": {largest: why}}).encode())
 
     def end(self, make_equal: Callable[[torch.Tensor, int], None]) -> None:
         """Makes the tensors of `Scope.MEAN` and `Scope.END` equal at all peers that finish together.
