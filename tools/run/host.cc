@@ -103,9 +103,10 @@ Host::Host(const std::string &address) {
     const bool is_port = !parts[2].matched && std::regex_match(address, std::regex(R"(\d+)"));
     const bool is_wildcard = std::regex_match(parts[1].str(), std::regex(R"([0.]+|\[[0:]+\])"));
     const std::string host = is_port || is_wildcard ? "" : parts[1] == "localhost" ? "127.0.0.1" : parts[1].str();
+    is_loopback_by_choice_ = host == "127.0.0.1";
     const std::string port = parts[2].matched ? parts[2].str() : is_port && !is_wildcard ? address : "48148";
     std::vector<std::string> command{std::filesystem::path(self_path()).replace_filename("pccl-master"), "--relay", "--listen",
-                                     (host == "127.0.0.1" ? host : "") + ":" + port};
+                                     (is_loopback_by_choice_ ? host : "") + ":" + port};
     if (!host.empty()) command.insert(command.end(), {"--advertise", host});
     if (state_folder().empty()) throw std::runtime_error("--host needs a folder for the journal. Set HOME or XDG_STATE_HOME");
     std::error_code shown_by_lock;
@@ -188,6 +189,7 @@ void Host::announce(const std::vector<std::string> &options, const std::vector<s
     const std::string advice =
         ". Pass one that they reach as --host=ADDRESS, or use Tailscale or an SSH tunnel (docs/start/share.md)";
     const std::string reached = address_in(join);
+    if (is_loopback_by_choice_) return;
     if (reached.starts_with("127.") || reached == "::1")
         say("pccl-run", "other machines cannot reach this address" + advice, "warn");
     else if (std::regex_search(reached, std::regex(R"(^((10|192\.168|169\.254|172\.(1[6-9]|2\d|3[01]))\.|f[c-e]..:))")))

@@ -31,6 +31,8 @@ private:
     std::string output_;
     Fd in_use_;
     pid_t keeper_ = -1;
+    /// Whether the user has asked for a master that only this computer and its tunnels reach.
+    bool is_loopback_by_choice_ = false;
 };
 
 }  // namespace pccl::tools

@@ -146,7 +146,7 @@ def test_settings_are_checked_before_the_start(launch):
 def test_master_outlives_the_program_while_others_need_it(launch, host, tmp_path):
     first = launch(host, "sh", "-c", "until [ -e end ]; do sleep 0.1; done # it's quoted")
     *_, join, _, _, script = shlex.split(first.find("\n  pccl-run (.*)\n"))
-    assert script.endswith("it's quoted") and first.find("shown at http://") and first.find("cannot reach this address")
+    assert script.endswith("it's quoted") and first.find("shown at http://")
     assert "Address already in use" in launch(host, "true", at="b").ends(1)
     with pccl.Communicator(join) as peer:
         peer.connect()
@@ -193,7 +193,7 @@ def test_launcher_takes_what_people_type(launch, host):
     ):
         text = launch(*words, "SEED=7 8", "sh", "-c", 'echo "seed $SEED"').ends()
         assert re.search(rf'pccl://(?!0\.|localhost)\S+:{port}/\S+ SEED="\S+" sh', text) and "seed 7 8\n" in text, text
-        assert ("cannot reach this address" in text) == ("pccl://127." in text)
+        assert ("cannot reach this address" in text) == ("pccl://127." in text and not re.search(r"127\.|local", " ".join(words)))
     text = launch("--host", "my.machine", "true").ends(127)
     assert "--host=NAME" in text and "pccl://" not in text
 
