@@ -52,6 +52,23 @@ def test_limit_of_batches_counts_for_the_run(master, tmp_path, data, most_reads)
     assert set(check(results, 90, 90 * BATCH).values()) == {most_reads}
 
 
+def resume_own_stream(number, kind, folder, settings, steps, resume):
+    choices = {"steps": steps, "schedule": 4 * STEPS, "save_every": 10}
+    program = kind(folder, settings | {"share_epochs": True, "vary_data": False}, "AutoDiLoCo", iterable=True, **choices)
+    program.data = DATA["plain"]()
+    program.prepare()
+    program.train(resume)
+    return [label for batch in program.net.seen for label in batch]
+
+
+@pytest.mark.parametrize("kind", [WithTransformers, WithLightning])
+def test_own_stream_resumes_at_its_place(master, tmp_path, kind):
+    [first], [second] = (
+        in_processes(1, resume_own_stream, kind, tmp_path, {"master": master}, *run) for run in ((20, None), (30, 20))
+    )
+    assert first + second == list(range(30 * BATCH))
+
+
 def train_in_island(number, folder, settings, data):
     machine, rank = divmod(number, 2)
     os.environ.update(
