@@ -90,6 +90,8 @@ def read_in_island(number, master, folder, dataset, seed_of_rank, loading):
     torch.manual_seed(number * seed_of_rank)
     model = torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(3, 1))
     loader = torch.utils.data.DataLoader(dataset, 4, **loading)
+    # Lightning also fetches a batch before the training, after which the processes have drawn different amounts of numbers.
+    next(iter(torch.utils.data.DataLoader(dataset, 4)))
     read = []
     with pccl.torch.Participant(model, master=master, loader=loader, max_steps=9) as peer:
         for batch in peer.batches():

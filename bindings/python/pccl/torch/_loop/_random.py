@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import random
 import sys
-from collections.abc import Callable
 from typing import Any
 
 import torch
@@ -73,15 +72,6 @@ def mark() -> dict[str, Any]:
     return seed | {name: one.tolist() if torch.is_tensor(one) else one for name, one in state().items()}
 
 
-def first_equals(gather: Callable[[Any], list[Any]]) -> list[int]:
-    """Returns, for each generator of `of_host`, the index of the first process in which it has the same state as in this one.
-
-    `gather` returns the values that all processes pass to it."""
-    states = mark()
-    own = [hashlib.sha256(ascii(states.get(name)).encode()).digest() for name in ("torch", "python", "numpy")]
-    return [of_all.index(one) for one, of_all in zip(own, zip(*gather(own), strict=True), strict=True)]
-
-
 def _continues(now: Any, before: Any) -> bool:
     """Returns whether a Mersenne Twister of Python or NumPy gets from state `before` to `now` within a few million numbers."""
     twister = random.Random()
@@ -99,6 +89,20 @@ def has_drawn_since(before: dict[str, Any]) -> bool:
     now = mark()
     twisters = before.keys() & {"python", "numpy"}
     return now != before and now["seed"] == before["seed"] and all(_continues(now[name], before[name]) for name in twisters)
+
+
+def has_other_seeds(other: dict[str, Any]) -> list[bool]:
+    """Returns, for each generator of `of_host`, whether it has another seed than in the process whose `mark` is `other`.
+
+    The processes can have drawn different amounts of numbers since they were seeded."""
+    own = mark()
+
+    def is_other(name: str) -> bool:
+        return name in own.keys() & other.keys() and not (
+            _continues(own[name], other[name]) or _continues(other[name], own[name])
+        )
+
+    return [own["seed"] != other["seed"], is_other("python"), is_other("numpy")]
 
 
 def restore(saved: dict[str, Any]) -> None:

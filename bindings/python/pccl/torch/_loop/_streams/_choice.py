@@ -43,7 +43,7 @@ def open_stream(loader: Any, calls: LoopCalls, readers: Readers, is_common: bool
     Each process keeps its own stream, as it does without PCCL, because the program can have divided the data already. The
     processes divide one stream only if they have the same shards, or if Accelerate reads only that of the first process."""
     base = base_loader(loader)
-    ranks = readers.place()[1]
+    rank, ranks = readers.place()
     splits_batches = ranks > 1 and getattr(loader, "split_batches", False)
     is_dispatched = isinstance(loader, _type_of("accelerate.data_loader", "DataLoaderDispatcher"))
 
@@ -55,9 +55,10 @@ def open_stream(loader: Any, calls: LoopCalls, readers: Readers, is_common: bool
         return Stream(LentShards(base, shards, calls, readers), samples)
     sharing = readers if is_dispatched and not splits_batches else Readers()
     # Processes with equal seeds can divide one shuffled stream, and those with different seeds can draw different samples.
-    variants = (0, 0, 0) if is_dispatched else _random.first_equals(readers.gather)
+    first = readers.gather(_random.mark())[0]
+    variants = [rank if is_other and not is_dispatched else 0 for is_other in _random.has_other_seeds(first)]
     source = Skipping(loader if splits_batches else base, is_common, sharing, variants)
-    fields = summary_of(source.first, is_batch=True).items()
-    samples = {name.replace("sample", "the first batch", 1): [field] for name, field in fields}
+    of_all = readers.gather(summary_of(source.first, is_batch=True))
+    samples = {name.replace("sample", "the first batch", 1): [fields.get(name) for fields in of_all] for name in of_all[0]}
     # A position has one batch for each process, so machines with other numbers of them would disagree on its samples.
     return Stream(source, samples | {"the number of processes, for a stream without shards,": [str(ranks)]})
