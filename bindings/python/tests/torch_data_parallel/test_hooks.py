@@ -101,8 +101,9 @@ def _unfreeze(peer, communicator):
     layers = torch.nn.Sequential(*(torch.nn.Linear(600, 600) for _ in range(4)))
     hook = pccl.torch.ddp_hook(communicator)
     data = torch.randn(8, 600)
-    for is_trained in (False, True, False, True):
-        layers[3].requires_grad_(is_trained)
+    for frozen in (3, None, 3, None, 0, None):
+        for index, layer in enumerate(layers):
+            layer.requires_grad_(index != frozen)
         layers.zero_grad()
         expected = torch.autograd.grad(layers(data).square().mean(), [one for one in layers.parameters() if one.requires_grad])
         model = torch.nn.parallel.DistributedDataParallel(layers, bucket_cap_mb=1, find_unused_parameters=True)
@@ -110,6 +111,45 @@ def _unfreeze(peer, communicator):
         model(data[4 * peer : 4 * peer + 4]).square().mean().backward()
         torch.testing.assert_close([one.grad for one in layers.parameters() if one.requires_grad], list(expected), rtol=1e-3, atol=1e-8)
         del model
+
+
+def test_ddp_averages_two_models_of_one_backward_pass():
+    assert in_islands(2, _chain) == [0, 0]
+
+
+def _chain(peer, communicator):
+    torch.manual_seed(1)
+    plain = torch.nn.Sequential(torch.nn.Linear(600, 600), torch.nn.Linear(600, 600))
+    data = torch.randn(8, 600)
+    expected = torch.autograd.grad(plain(data).square().mean(), list(plain.parameters()))
+    hook = pccl.torch.ddp_hook(communicator)
+    chain = torch.nn.Sequential(*map(torch.nn.parallel.DistributedDataParallel, plain))
+    for model in chain:
+        model.register_comm_hook(None, hook)
+    for _ in range(3):
+        plain.zero_grad()
+        chain(data[4 * peer : 4 * peer + 4]).square().mean().backward()
+        torch.testing.assert_close([one.grad for one in plain.parameters()], list(expected), rtol=1e-3, atol=1e-8)
+
+
+def test_static_graph_of_two_types_is_refused():
+    assert in_islands(1, _static_graph) == [0]
+
+
+def _static_graph(_, communicator):
+    class Mixed(torch.nn.Module):
+        def __init__(self):
+            super().__init__()
+            self.first = torch.nn.Linear(2, 2)
+            self.second = torch.nn.Linear(2, 2, dtype=torch.float64)
+
+        def forward(self, x):
+            return self.second(self.first(x).double()).sum()
+
+    model = torch.nn.parallel.DistributedDataParallel(Mixed(), static_graph=True)
+    model.register_comm_hook(None, pccl.torch.ddp_hook(communicator))
+    with pytest.raises(RuntimeError, match="Turn static_graph off"):
+        model(torch.ones(2)).backward()
 
 
 def test_fsdp_averages_between_islands():

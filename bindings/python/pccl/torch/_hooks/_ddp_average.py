@@ -68,7 +68,7 @@ class BucketAverage:
 
     def add(self, given: Any) -> torch.futures.Future[torch.Tensor]:
         if given.index() == 0:
-            self._step = _Step()
+            self._begin_step()
         step = self._step
         bucket = Bucket(given)
         if (size := dist.get_world_size(self._group)) > 1:
@@ -84,10 +84,22 @@ class BucketAverage:
         if step.plan:
             self._launch_complete_parcels(step, step.plan)
         if given.is_last():
-            self._finisher.submit(self._conclude, step)
+            concluded = self._finisher.submit(self._conclude, step)
+            # A further model in the same backward pass uses the same tags, so its parcels must wait.
+            self._launcher.submit(concluded.exception)
             self._step = _Step()
         # DDP sees an exception only if a callback of the future has raised it, so the result passes through a callback.
         return bucket.result.then(lambda done: done.value())
+
+    def _begin_step(self) -> None:
+        """Fails a step whose last bucket has not come, in case DDP waits for it. It does not after a failed backward pass."""
+        if self._step.buckets:
+            self._step.error = RuntimeError(
+                "ddp_hook cannot average this step: DDP began another one before its last bucket. Turn static_graph off, "
+                "and give each model of one backward pass its own hook, with another first_tag"
+            )
+            self._finisher.submit(self._conclude, self._step)
+        self._step = _Step()
 
     def _confirm_plan(self, step: _Step) -> None:
         """Gives a step that has all its buckets the plan with exactly their parameters."""
