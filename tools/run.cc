@@ -314,7 +314,8 @@ private:
 
     int end(int status) {
         if (leaving())
-            report(program() + " " + describe_status(status) + " " + text_of(Clock::now() - *leaves_at_) + " after that");
+            report(program() + " " + describe_status(status) + ", " + text_of(Clock::now() - *leaves_at_) +
+                   " after it was asked to leave");
         return shell_status(status);
     }
 

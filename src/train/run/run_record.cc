@@ -265,8 +265,8 @@ void RunMembership::note_synchronized(const StateClaim &own, Lineage agreed, boo
     } else if (intent_ == Intent::resumes && news.over_ms != 0 && !news.runs.empty() && hooks_->inner_progress() == 0 &&
                is_finished_for(own, news.runs.back().record)) {
         pcclLogWarning((end_text(news.runs.back().record, *hooks_) +
-                        ", and this peer begins another one, because its `checkpoint_dir` is "
-                        "empty. If that is intended, give each run a `name`")
+                        ", and this peer begins another one, because it has no checkpoint of that run. "
+                        "If that is intended, give each run a `name`")
                            .c_str());
     }
     for (const RunEntry &run : news.runs) {
