@@ -68,7 +68,7 @@ def peer_ends_by_itself(process, master, cause):
     out, err = process.communicate(timeout=30)
     assert process.returncode == 75 and out.split() == ["joined", "left"], err
     assert [text.partition(": ")[2].split(" after ")[0] for text in texts(master)][-1].startswith("python")
-    assert cause in texts(master)[-2] and texts(master)[-1].partition("exited with status ")[2].split()[0] in ("0", "75")
+    assert cause in texts(master)[-2] and texts(master)[-1].partition("exited with status ")[2].split(",")[0] in ("0", "75")
     assert any(event["kind"] == "left" for event in master.events()) and not any(event["kind"] == "lost" for event in master.events())
 
 
