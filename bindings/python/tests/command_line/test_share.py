@@ -194,6 +194,7 @@ def test_launcher_takes_what_people_type(launch, host):
         text = launch(*words, "SEED=7 8", "sh", "-c", 'echo "seed $SEED"').ends()
         assert re.search(rf'pccl://(?!0\.|localhost)\S+:{port}/\S+ SEED="\S+" sh', text) and "seed 7 8\n" in text, text
         assert ("cannot reach this address" in text) == ("pccl://127." in text and not re.search(r"127\.|local", " ".join(words)))
+    assert "cannot reach this address" in launch(f"--host=127.0.0.2:{free_port()}", "true").ends()
     text = launch("--host", "my.machine", "true").ends(127)
     assert "--host=NAME" in text and "pccl://" not in text
 
