@@ -66,7 +66,7 @@ def sync_training(
         PCCLError: INVALID_USAGE if this peer's model differs in names, shapes or types from the run's, or if it was
             trained in another run; the model is then unchanged. Also at a newcomer,
             if the run's optimizer or scheduler keeps objects other than tensors, numbers, strings and containers of them,
-            or if the scheduler and the parameter groups exceed about 190 MB.
+            or if the scheduler and the parameter groups exceed about 130 MB.
     """
     instance(communicator, Communicator, "communicator")
     step = integer(step, "step", 0, _LAST_STEP)
