@@ -50,6 +50,7 @@ if(PCCL_PORT_DEPS)
   include(cmake/ports/PcclPort.cmake)
 endif()
 include(cmake/PcclCuda.cmake)
+include(cmake/PcclSodium.cmake)
 include(cmake/PcclPage.cmake)
 
 set(CMAKE_INSTALL_DEFAULT_COMPONENT_NAME tools)

@@ -60,6 +60,16 @@ foreach(library ${PCCL_SYSTEM_LIBRARIES})
 endforeach()
 target_link_libraries(pccl_static INTERFACE $<INSTALL_INTERFACE:Threads::Threads> $<INSTALL_INTERFACE:stdc++> $<INSTALL_INTERFACE:m>)
 
+# A program that contains the library finds libpccl_sodium.so through its run path. This project's own programs have it in their folder.
+set(pc_run_path "")
+if(PCCL_SODIUM_FILE AND LINUX)
+  set(pc_run_path " -Wl,-rpath,\${libdir}")
+  target_link_options(pccl_static INTERFACE "$<INSTALL_INTERFACE:LINKER:-rpath,$<INSTALL_PREFIX>/${CMAKE_INSTALL_LIBDIR}>")
+  if(NOT PROJECT_IS_TOP_LEVEL AND NOT SKBUILD)
+    target_link_options(pccl_static INTERFACE "$<BUILD_INTERFACE:LINKER:-rpath,${CMAKE_LIBRARY_OUTPUT_DIRECTORY}>")
+  endif()
+endif()
+
 # ---------------------------------------------------------------------------------------------------------------- install --
 # `cmake --install <build> --component NAME` needs no tool or example built:
 #   pccl-runtime  the shared library, with which programs run
@@ -85,6 +95,15 @@ install(TARGETS pccl LIBRARY COMPONENT pccl-runtime NAMELINK_COMPONENT pccl-dev 
 install(TARGETS pccl_static ARCHIVE COMPONENT pccl-dev EXCLUDE_FROM_ALL)
 if(TARGET pccl_cuda)
   install(TARGETS pccl_cuda LIBRARY DESTINATION ${CMAKE_INSTALL_LIBDIR} COMPONENT pccl-runtime EXCLUDE_FROM_ALL)
+endif()
+
+function(pccl_install_sodium)
+  install(PROGRAMS ${PCCL_SODIUM_FILE} DESTINATION $<IF:$<BOOL:${WIN32}>,${CMAKE_INSTALL_BINDIR},${CMAKE_INSTALL_LIBDIR}> ${ARGN})
+  install(FILES ${PCCL_SODIUM_LICENSE} DESTINATION ${CMAKE_INSTALL_DATAROOTDIR}/doc/libpccl${PROJECT_VERSION_MAJOR} ${ARGN})
+endfunction()
+if(PCCL_SODIUM_FILE)
+  pccl_install_sodium(COMPONENT pccl)
+  pccl_install_sodium(COMPONENT pccl-runtime EXCLUDE_FROM_ALL)
 endif()
 
 function(pccl_install_development_files)

@@ -73,6 +73,14 @@ if(TARGET pccl_cuda)  # the library looks for it in its own folder
                      COMMAND ${CMAKE_COMMAND} -E create_symlink $<TARGET_FILE:pccl_cuda> ${package}/libpccl_cuda.so)
   set(for_gpus ${package}/libpccl_cuda.so)
 endif()
+if(PCCL_SODIUM_FILE)
+  file(MAKE_DIRECTORY ${package})
+  file(CREATE_LINK ${PCCL_SODIUM_FILE} ${package}/libpccl_sodium.so SYMBOLIC)
+  install(PROGRAMS ${PCCL_SODIUM_FILE} DESTINATION pccl COMPONENT python EXCLUDE_FROM_ALL)
+  install(FILES ${PCCL_SODIUM_LICENSE} DESTINATION pccl COMPONENT python EXCLUDE_FROM_ALL)
+else()
+  file(REMOVE ${package}/libpccl_sodium.so)
+endif()
 
 # The master that the backend of torch.distributed starts (pccl/_group_masters.py). It finds the library in the package, so the
 # package can be moved.

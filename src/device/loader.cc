@@ -26,6 +26,10 @@ const char *named_library() {
 }
 
 void *open_library(std::string &why) {
+    if (!sys::kIsLinux) {
+        why = "PCCL accesses the memory of a GPU only on Linux. Pass a copy in host memory";
+        return nullptr;
+    }
     if (const char *name = named_library()) {
         if (std::string_view(name) == "off") {
             why = "PCCL_CUDA_LIBRARY=off has turned the GPU library off. Clear that variable";
@@ -38,7 +42,7 @@ void *open_library(std::string &why) {
     }
     void *library = sys::load_library(sys::folder_of_this_code() + kLibrary, why);
     if (library == nullptr) library = sys::load_library(kLibrary, why);
-    if (library == nullptr && sys::kIsLinux) {
+    if (library == nullptr) {
         why = std::string("device memory needs ") + kLibrary + ", which cannot be loaded: " + why +
               ". Build PCCL with PCCL_BUILD_CUDA=ON and install that file in the folder of libpccl.so";
     }

@@ -1,4 +1,4 @@
-// Libraries for devices, which are loaded at run time. Any thread.
+// Libraries that are loaded at run time: those for devices, and libsodium. Any thread.
 #pragma once
 
 #include <string>
@@ -11,7 +11,7 @@ void *cuda_function(const char *name);
 /// The library stays loaded. Null: `why` has the reason.
 void *load_library(const std::string &name, std::string &why);
 void *function_of(void *library, const char *name);
-/// The file that has this function; "" if it is not known. Only on Linux.
+/// The file that has this function; "" if it is not known. Not on Windows.
 std::string file_of_code(const void *function);
 /// The folder of the file that has this code, with its last slash; "" if it is not known.
 std::string folder_of_this_code();

@@ -17,7 +17,7 @@ set(not_on_windows
     "master_(channels|journal|journal_conversion|key_folder|server|tokens|versions|wakeup)"
     "net_(descriptors|local_socket|memory_stream|outgoing|stream)"
     "peer_(compression|frame_consumer|greeting|invalid_frames|local_listener|memory_lanes|message_transfer|relay|small_calls)"
-    "peer_(message_order|spoiled_buffer|state_transfer|trace_file)" "tls_(authority|join_file|private_file|secure_stream)")
+    "peer_(message_order|spoiled_buffer|state_transfer|trace_file)" "tls_(authority|join_file|private_file|secure_stream|sodium_process)")
 list(JOIN not_on_windows "|" not_on_windows)
 set(not_on_windows "/(${not_on_windows})_test.cc$")
 

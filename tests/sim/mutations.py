@@ -49,7 +49,7 @@ def configure(tree, out):
     patches = "".join(patch.read_text() for folder, *_ in SETS for patch in (ROOT / folder).glob("*.patch"))
     mutated = ";".join(str(tree.resolve() / name) for name in sorted(set(re.findall(r"^\+\+\+ b/(\S+\.cc)", patches, re.MULTILINE))))
     done = run("cmake", "-S", str(tree), "-B", str(out), "-G", "Ninja", "-DCMAKE_BUILD_TYPE=Release", "-DPCCL_BUILD_TOOLS=OFF",
-               "-DPCCL_BUILD_PYTHON=OFF", "-DPCCL_BUILD_CUDA=OFF", f"-DPCCL_MUTATED_FILES={mutated}")
+               "-DPCCL_BUILD_PYTHON=OFF", "-DPCCL_BUILD_CUDA=OFF", "-DPCCL_SODIUM=OFF", f"-DPCCL_MUTATED_FILES={mutated}")
     if done.returncode != 0:
         sys.exit(done.stdout + done.stderr)
 

@@ -36,22 +36,4 @@ void *cuda_function(const char *name) {
     return cuda ? dlsym(cuda, name) : nullptr;
 }
 
-void *load_library(const std::string &name, std::string &why) {
-    void *const library = dlopen(name.c_str(), RTLD_NOW | RTLD_LOCAL);
-    why = library ? "" : dlerror();
-    return library;
-}
-
-void *function_of(void *library, const char *name) { return dlsym(library, name); }
-
-std::string file_of_code(const void *function) {
-    Dl_info info;
-    return dladdr(function, &info) != 0 && info.dli_fname != nullptr ? info.dli_fname : "";
-}
-
-std::string folder_of_this_code() {
-    const std::string file = file_of_code(reinterpret_cast<const void *>(&folder_of_this_code));
-    return file.substr(0, file.rfind('/') + 1);
-}
-
 }  // namespace pccl::sys

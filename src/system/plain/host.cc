@@ -1,4 +1,4 @@
-// A host without shared memory between peers, and without libraries for devices. Its peers use TCP, and host copies of tensors.
+// A host without shared memory between peers. Its peers use TCP.
 #include <algorithm>
 #include <cerrno>
 #include <cstring>
@@ -63,13 +63,6 @@ void *sys::cuda_function([[maybe_unused]] const char *name) {
 #endif
     return nullptr;
 }
-
-void *sys::load_library(const std::string & /*name*/, std::string &why) {
-    why = "PCCL accesses the memory of a GPU only on Linux. Pass a copy in host memory";
-    return nullptr;
-}
-void *sys::function_of(void * /*library*/, const char * /*name*/) { return nullptr; }
-std::string sys::folder_of_this_code() { return ""; }
 
 std::string sys::network_identity() { return host_name(); }
 std::size_t sys::allowed_cores() { return std::thread::hardware_concurrency(); }
