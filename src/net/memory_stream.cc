@@ -107,6 +107,7 @@ void MemoryStream::skip(std::size_t bytes) {
 StreamResult MemoryStream::readv(std::span<const iovec> into, Memory memory) {
     if (!memory_) return {ended_ ? State::closed : State::would_block, 0, 0};
     in_->want(1);
+    drained_ = false;
     const bool ended = ended_;  // if so, nothing is written after this
     IoParts parts(into);
     std::size_t moved = 0, checked = 0;
@@ -121,6 +122,7 @@ StreamResult MemoryStream::readv(std::span<const iovec> into, Memory memory) {
         moved += parts.copy_from(arrived.first(piece));
         skip(piece);
     }
+    drained_ = parts.room() > 0;
     if (in_->broken()) return {State::failed, 0, EPROTO};
     if (moved > 0) return done(moved);
     return {ended ? State::closed : State::would_block, 0, 0};

@@ -16,7 +16,7 @@
 
 namespace pccl {
 
-class MemoryStream final : public StreamLayer {
+class MemoryStream final : public StreamInput, public StreamOutput {
 public:
     /// For the end that has dialled: provides the memory. Null: the system refuses; errno is set. `socket`: as from
     /// connect_locally().
@@ -41,14 +41,13 @@ public:
     [[nodiscard]] bool sleep(bool reads, bool writes);
     void wake();
 
-    /// The bytes that have arrived, in the shared memory: the other process can change them at any time. Empty as well after a
-    /// failure, which readv() reports.
-    std::span<const std::byte> arrived() { return memory_ ? in_->arrived() : std::span<const std::byte>(); }
-    /// The first bytes of arrived() are read.
-    void skip(std::size_t bytes);
-    /// readable() and sleep() wait until this many bytes have arrived, until the next call of want() or readv(). At most
-    /// kMaxWanted: a writer that waits for room would not send more.
-    void want(std::size_t bytes) { in_->want(bytes); }
+    bool drained() const override { return drained_; }
+    bool lends() const override { return true; }
+    std::span<const std::byte> arrived() override { return memory_ ? in_->arrived() : std::span<const std::byte>(); }
+    void skip(std::size_t bytes) override;
+    void want(std::size_t bytes) override { in_->want(bytes); }
+    std::size_t most_wanted() const override { return kMaxWanted; }
+    bool stopped() const override { return ended() || broken(); }
     static constexpr std::size_t kMaxWanted = RingEnd::kBytes - RingWriter::kWorthWaking;
     /// The other end has closed the connection. It has reported an impossible position.
     bool ended() const { return ended_; }
@@ -71,6 +70,7 @@ private:
     std::byte *out_begin_ = nullptr;
     std::size_t provided_ = 0;  ///< bytes from `out_begin_` on whose pages exist
     bool ended_ = false;        ///< the other end has closed the socket
+    bool drained_ = false;      ///< the last readv() had room for more bytes than it got
 };
 
 }  // namespace pccl

@@ -1,19 +1,18 @@
 // Bytes over a connected, non-blocking stream socket. The outcome of each call is a value; no call waits.
 //
 // This is the one place where the lanes of a link, a peer's control connection and the master's connections touch their sockets'
-// bytes. A stream is plain TCP, or it has a layer: TLS encrypts its bytes, or they go through memory that two processes share. A
+// bytes. A stream is plain TCP, or its bytes are encrypted, or they go through memory that two processes share. A
 // Stream does not own its socket: the event loop that waits for the socket closes it.
 #pragma once
 
-#include <cerrno>
 #include <cstddef>
 #include <memory>
 #include <span>
 #include <string>
 
+#include "net/socket_io.h"
 #include "net/stream_layer.h"
 #include "net/stream_security.h"
-#include "system/sockets.h"
 
 namespace pccl {
 
@@ -23,7 +22,7 @@ public:
     Stream();
     /// `security`: null for plain TCP. Otherwise call handshake() until it is done, before any other call.
     explicit Stream(int socket, std::unique_ptr<StreamSecurity> security = {});
-    Stream(int socket, std::unique_ptr<StreamLayer> layer) : socket_(socket), layer_(std::move(layer)) {}
+    Stream(int socket, std::shared_ptr<StreamInput> input, std::shared_ptr<StreamOutput> output);
     Stream(Stream &&) noexcept;
     Stream &operator=(Stream &&) noexcept;
     ~Stream();
@@ -47,44 +46,39 @@ public:
     /// The parts must not all be empty. Over plain TCP, at most one system call. `memory`: EFAULT is possible for Memory::program
     /// only; with encryption, inaccessible memory of the library ends the process.
     [[nodiscard]] StreamResult readv(std::span<const iovec> parts, Memory memory = Memory::library) {
-        if (layer_) return layer_->readv(parts, memory);
-        const auto got = sys::receive(socket_, parts);
-        if (got == 0) return {StreamResult::State::closed, 0, 0};
-        return outcome(got);
+        return input_ ? input_->readv(parts, memory) : read_socket(socket_, parts);
     }
     [[nodiscard]] StreamResult writev(std::span<const iovec> parts, Memory memory = Memory::library) {
-        if (layer_) return layer_->writev(parts, memory);
-        return send(socket_, parts);
+        return output_ ? output_->writev(parts, memory) : write_socket(socket_, parts);
     }
 
     /// True if bytes that write() took are not in the socket yet. Call flush() when the socket is writable. Never over plain TCP.
-    bool unsent() const { return layer_ && layer_->unsent(); }
+    bool unsent() const { return output_ && output_->unsent(); }
     /// Sends these bytes. Done: there are none left.
-    [[nodiscard]] StreamResult flush() { return layer_ ? layer_->flush() : StreamResult{StreamResult::State::done, 0, 0}; }
+    [[nodiscard]] StreamResult flush() { return output_ ? output_->flush() : StreamResult{StreamResult::State::done, 0, 0}; }
     /// True if read() returns bytes without waiting for the socket: a reader that stops before would_block must read again by
     /// itself. Never over plain TCP.
-    bool buffered() const { return layer_ && layer_->buffered(); }
+    bool buffered() const { return input_ && input_->buffered(); }
     /// With encryption: the last read() has returned all that had arrived, so the next one can wait for the socket.
-    bool drained() const { return layer_ && layer_->drained(); }
+    bool drained() const { return input_ && input_->drained(); }
     /// No more bytes will be written, and none are unsent(). The other end reads what was written, then `closed`.
     void end_writing();
 
     /// The text for a failed result.
     std::string reason(const StreamResult &result) const;
     /// Null without encryption.
-    StreamSecurity *security() const { return layer_ ? layer_->security() : nullptr; }
+    StreamSecurity *security() const { return security_.get(); }
+
+    /// These hand over a half with its buffers and its key, after the handshake. The stream can then no longer read, or write.
+    std::shared_ptr<StreamInput> take_input();
+    std::shared_ptr<StreamOutput> take_output();
 
 private:
-    friend class SecureStream;
-    static StreamResult send(int socket, std::span<const iovec> parts) { return outcome(sys::send(socket, parts)); }
-    static StreamResult outcome(std::ptrdiff_t moved) {
-        if (moved >= 0) return {StreamResult::State::done, static_cast<std::size_t>(moved), 0};
-        const bool blocked = errno == EAGAIN || errno == EWOULDBLOCK;
-        return {blocked ? StreamResult::State::would_block : StreamResult::State::failed, 0, blocked ? 0 : errno};
-    }
-
     int socket_ = -1;
-    std::unique_ptr<StreamLayer> layer_;
+    std::shared_ptr<StreamSecurity> security_;
+    std::shared_ptr<StreamInput> input_;    ///< It is null over plain TCP, and a RecordInput with encryption.
+    std::shared_ptr<StreamOutput> output_;  ///< It is null over plain TCP, and a RecordOutput with encryption.
+    bool shaken_ = false;
 };
 
 }  // namespace pccl

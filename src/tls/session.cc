@@ -9,6 +9,7 @@
 #include <openssl/x509v3.h>
 
 #include "net/io_parts.h"
+#include "tls/next_record.h"
 #include "tls/session_callbacks.h"
 
 namespace pccl::tls {
@@ -16,9 +17,7 @@ namespace {
 
 constexpr std::string_view kLinkLabel = "EXPORTER-pccl-link";
 constexpr std::size_t kMaxLinkName = 128;
-constexpr std::size_t kMaxPlain = SSL3_RT_MAX_PLAIN_LENGTH;
-/// A part from this size on begins a record of its own. Smaller ones are copied together.
-constexpr std::size_t kOwnRecord = std::size_t{8} << 10;
+static_assert(RecordSealer::kMaxPlain == SSL3_RT_MAX_PLAIN_LENGTH);
 
 bool export_secret(SSL *ssl, std::string_view label, std::span<std::uint8_t> out) {
     return SSL_export_keying_material(ssl, out.data(), out.size(), label.data(), label.size(), nullptr, 0, 0) == 1;
@@ -234,28 +233,19 @@ bool Session::check_names(X509 *leaf) {
 
 // ------------------------------------------------------------------------------------------------------------------ records --
 
+StreamSecurity::Records Session::take_records(const std::shared_ptr<StreamSecurity> &self) { return {self, self}; }
+
 StreamSecurity::Sealed Session::seal(std::span<const iovec> from, std::span<std::byte> out) {
     IoParts parts(from);
     if (!shaken_ || parts.room() == 0) return {};  // a connection that ends within its handshake
-    const iovec first = parts.left().front();
-    const void *plain = first.iov_base;
-    std::size_t bytes = std::min(first.iov_len, kMaxPlain);
     std::array<std::byte, kMaxPlain> joined;
-    if (bytes < kOwnRecord) {
-        for (const iovec &part : parts.left().subspan(1)) {
-            if (part.iov_len >= kOwnRecord) break;
-            bytes = std::min(bytes + part.iov_len, kMaxPlain);
-        }
-        if (bytes > first.iov_len) {
-            parts.copy_to(std::span(joined).first(bytes));
-            plain = joined.data();
-        }
-    }
+    const std::span<const std::byte> plain = next_record(parts, joined);
+    const std::lock_guard lock(mutex_);
     const bool keyed = records_ < kRecordsPerKey || SSL_key_update(ssl_.get(), SSL_KEY_UPDATE_NOT_REQUESTED) == 1;
     records_ = records_ % kRecordsPerKey + 1;
     wire_ = {.in = {}, .out = out};
     std::size_t taken = 0;
-    const bool written = keyed && SSL_write_ex(ssl_.get(), plain, bytes, &taken) == 1;
+    const bool written = keyed && SSL_write_ex(ssl_.get(), plain.data(), plain.size(), &taken) == 1;
     const std::size_t made = out.size() - std::exchange(wire_, {}).out.size();
     if (written) return {taken, made};
     why_ = "the encryption failed: " + openssl_error();
@@ -263,6 +253,7 @@ StreamSecurity::Sealed Session::seal(std::span<const iovec> from, std::span<std:
 }
 
 std::size_t Session::seal_end(std::span<std::byte> out) {
+    const std::lock_guard lock(mutex_);
     wire_ = {.in = {}, .out = out};
     if (shaken_ && why_.empty() && SSL_shutdown(ssl_.get()) < 0) ERR_clear_error();
     return out.size() - std::exchange(wire_, {}).out.size();
@@ -271,7 +262,8 @@ std::size_t Session::seal_end(std::span<std::byte> out) {
 StreamSecurity::Opened Session::open(std::span<std::byte> in, std::span<const iovec> parts) {
     const auto part = std::ranges::find_if(parts, [](const iovec &each) { return each.iov_len > 0; });
     if (!shaken_ || part == parts.end()) return {Opened::State::failed, 0, 0};
-    if (in.empty() && buffered() == 0) return {Opened::State::needs_input, 0, 0};
+    const std::lock_guard lock(mutex_);
+    if (in.empty() && SSL_pending(ssl_.get()) == 0) return {Opened::State::needs_input, 0, 0};
     wire_ = {.in = in, .out = {}};
     std::size_t made = 0;
     const bool read = SSL_read_ex(ssl_.get(), part->iov_base, part->iov_len, &made) == 1;
@@ -297,6 +289,14 @@ StreamSecurity::Opened Session::not_opened(std::size_t consumed) {
     return {Opened::State::failed, consumed, 0};
 }
 
-std::size_t Session::buffered() const { return shaken_ ? static_cast<std::size_t>(SSL_pending(ssl_.get())) : 0; }
+std::size_t Session::buffered() const {
+    const std::lock_guard lock(mutex_);
+    return shaken_ ? static_cast<std::size_t>(SSL_pending(ssl_.get())) : 0;
+}
+
+std::string Session::why() const {
+    const std::lock_guard lock(mutex_);
+    return why_;
+}
 
 }  // namespace pccl::tls

@@ -1,9 +1,11 @@
-// One connection's TLS 1.3. OpenSSL makes the handshake and the records. One thread at a time uses a session.
+// One connection's TLS 1.3. OpenSSL makes the handshake, and the records unless the ends agree on those of aegis_records.h.
+// One thread at a time makes the handshake. A lock then lets one thread seal while another one opens.
 #pragma once
 
 #include <array>
 #include <functional>
 #include <memory>
+#include <mutex>
 #include <optional>
 #include <string>
 #include <string_view>
@@ -50,11 +52,12 @@ public:
 
     Handshake handshake(std::span<const std::byte> arrived, std::vector<std::byte> &to_send) override;
     std::vector<std::byte> take_rest() override;
+    Records take_records(const std::shared_ptr<StreamSecurity> &self) override;
     Sealed seal(std::span<const iovec> parts, std::span<std::byte> out) override;
     Opened open(std::span<std::byte> in, std::span<const iovec> parts) override;
     std::size_t buffered() const override;
     std::size_t seal_end(std::span<std::byte> out) override;
-    std::string why() const override { return why_; }
+    std::string why() const override;
 
     // After the handshake.
     /// The name in the other end's certificate, or of the resumed link. Nullopt: it showed none.
@@ -99,6 +102,7 @@ private:
     LinkSecret link_secret_{};
     bool showed_certificate_ = false, resumed_ = false, not_tls_ = false, heard_ = false;
     std::string why_;
+    mutable std::mutex mutex_;  ///< It guards the state of the records, and `why_`.
 };
 
 }  // namespace pccl::tls

@@ -1,5 +1,5 @@
-// The encrypted half of a stream (net/secure_stream.h), with real sessions over a socket pair with small buffers.
-#include "net/secure_stream.h"
+// An encrypted stream (net/record_input.h, net/record_output.h), with real sessions over a socket pair with small buffers.
+#include "net/stream.h"
 
 #include <cstring>
 
@@ -144,8 +144,7 @@ TEST_P(SecureStreamTest, SurvivesMemoryThatCannotBeAccessed) {
     const StreamResult got = there.readv({&gone, 1}, Memory::program);
     EXPECT_EQ(got.state, State::failed);
     EXPECT_EQ(got.error, EFAULT);
-    EXPECT_TRUE(there.buffered()) << "the bytes are not lost";
-    ASSERT_EQ(there.read(buffer).bytes, 50u);
+    ASSERT_EQ(there.read(buffer).bytes, 50u) << "the bytes are not lost";
     EXPECT_TRUE(std::ranges::equal(std::span(buffer).first(50), data));
     ::munmap(memory, kPages);
 }

@@ -26,7 +26,7 @@ Connection Connection::over_tcp(asio::ip::tcp::socket socket, Stream stream, Dur
 
 std::optional<Connection> Connection::through_memory(asio::io_context &io, Fd fd, bool dialled) {
     const int number = fd.get();
-    std::unique_ptr<MemoryStream> memory = dialled ? MemoryStream::offer(number) : MemoryStream::accept(number);
+    const std::shared_ptr<MemoryStream> memory = dialled ? MemoryStream::offer(number) : MemoryStream::accept(number);
     if (!memory) return std::nullopt;
     Socket socket(io);
     asio::error_code failed;
@@ -34,13 +34,12 @@ std::optional<Connection> Connection::through_memory(asio::io_context &io, Fd fd
     if (failed) return std::nullopt;
     fd.release();
     const auto other = process_of_same_user(number);
-    MemoryStream *const layer = memory.get();
     return Connection{std::move(socket),
-                      Stream(number, std::move(memory)),
+                      Stream(number, memory, memory),
                       kLocalRoundTrip,
                       "process " + std::to_string(other.value_or(0)),
                       true,
-                      layer};
+                      memory.get()};
 }
 
 }  // namespace pccl::peer
