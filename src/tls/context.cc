@@ -5,16 +5,22 @@
 
 #include "tls/groups.h"
 #include "tls/session_callbacks.h"
+#include "tls/sodium.h"
 
 namespace pccl::tls {
 namespace {
 
 // ALPN: a length, then the name.
 constexpr std::string_view kControlName = "\x0cpccl-control", kLaneName = "\x09pccl-lane";
+constexpr std::string_view kAegisAndLaneNames = "\x11pccl-lane-aegis/1\x09pccl-lane";
+constexpr std::string_view kAegisName = kAegisAndLaneNames.substr(1, kAegisAndLaneNames.front());
 /// The longest certificate chain that another end may send.
 constexpr long kMaxChainBytes = 32 << 10;
 
-std::string_view alpn_of(Kind kind) { return kind == Kind::control ? kControlName : kLaneName; }
+std::string_view alpn_of(Kind kind, RecordKind best) {
+    if (kind == Kind::control) return kControlName;
+    return best == RecordKind::aegis && sodium() ? kAegisAndLaneNames : kLaneName;
+}
 
 int select_alpn(SSL *, const unsigned char **out, unsigned char *out_length, const unsigned char *offered, unsigned int length,
                 void *name) {
@@ -43,7 +49,15 @@ Status show(SSL_CTX *context, const Identity &identity) {
 
 }  // namespace
 
-Result<std::shared_ptr<const Context>> Context::create(Kind kind, const Identity *identity, Trust trust) {
+RecordKind Context::agreed_records(const SSL *ssl) const {
+    const unsigned char *name = nullptr;
+    unsigned int length = 0;
+    SSL_get0_alpn_selected(ssl, &name, &length);
+    const bool is_aegis = std::string_view(reinterpret_cast<const char *>(name), length) == kAegisName;
+    return is_aegis && protocols_ == kAegisAndLaneNames ? RecordKind::aegis : RecordKind::tls;
+}
+
+Result<std::shared_ptr<const Context>> Context::create(Kind kind, const Identity *identity, Trust trust, RecordKind best) {
     std::shared_ptr<Context> context(new Context(kind, std::move(trust)));
     context->context_.reset(SSL_CTX_new(TLS_method()));
     SSL_CTX *const native = context->context_.get();
@@ -59,9 +73,8 @@ Result<std::shared_ptr<const Context>> Context::create(Kind kind, const Identity
     if (kind == Kind::control) SSL_CTX_set_mode(native, SSL_MODE_RELEASE_BUFFERS);
     SSL_CTX_set_max_cert_list(native, kMaxChainBytes);
     SSL_CTX_set_session_id_context(native, session_context(), kSessionContext.size());
-    const auto name = alpn_of(kind);
-    static std::string_view names[] = {kControlName, kLaneName};
-    SSL_CTX_set_alpn_select_cb(native, select_alpn, &names[static_cast<int>(kind)]);
+    const auto name = context->protocols_ = alpn_of(kind, best);
+    SSL_CTX_set_alpn_select_cb(native, select_alpn, &context->protocols_);
     if (SSL_CTX_set_alpn_protos(native, reinterpret_cast<const unsigned char *>(name.data()),
                                 static_cast<unsigned int>(name.size())) != 0)
         return failed("cannot set the protocol");

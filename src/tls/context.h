@@ -6,6 +6,7 @@
 #include <memory>
 #include <optional>
 #include <string>
+#include <string_view>
 #include <vector>
 
 #include <openssl/ssl.h>
@@ -18,6 +19,10 @@ namespace pccl::tls {
 /// The two kinds of connections. Each end names the kind in its first message (ALPN), so that one kind is never taken for the
 /// other.
 enum class Kind { control, lane };
+
+/// The records that follow a handshake: those of TLS, or those of aegis_records.h. The ends of a lane agree on them through ALPN,
+/// which the handshake authenticates.
+enum class RecordKind { tls, aegis };
 
 /// The certificate that one end shows to the other, and its key.
 struct Identity {
@@ -39,11 +44,15 @@ class Context {
 public:
     /// `identity`: required at an accepting end. A dialling end without one shows no certificate. An accepting end whose `trust`
     /// is empty asks for no certificate.
+    /// `best`: a lane offers and accepts AEGIS records only if this names them and sodium() is available.
     /// Error: pcclInternalError or pcclInvalidArgument with the reason, for example that key and certificate do not match.
-    static Result<std::shared_ptr<const Context>> create(Kind kind, const Identity *identity, Trust trust);
+    static Result<std::shared_ptr<const Context>> create(Kind kind, const Identity *identity, Trust trust,
+                                                         RecordKind best = RecordKind::aegis);
 
     Kind kind() const { return kind_; }
     const Trust &trust() const { return trust_; }
+    /// Returns the records that a finished handshake of this context has chosen.
+    RecordKind agreed_records(const SSL *ssl) const;
     SSL_CTX *native() const { return context_.get(); }
 
 private:
@@ -53,6 +62,7 @@ private:
     };
     const Kind kind_;
     const Trust trust_;
+    std::string_view protocols_;  ///< The list for ALPN, with the preferred protocol first.
     std::unique_ptr<SSL_CTX, Free> context_;
 };
 

@@ -2,6 +2,7 @@
 #include "tls/session.h"
 
 #include <algorithm>
+#include <stdexcept>
 #include <utility>
 
 #include <openssl/err.h>
@@ -9,6 +10,7 @@
 #include <openssl/x509v3.h>
 
 #include "net/io_parts.h"
+#include "tls/aegis_records.h"
 #include "tls/next_record.h"
 #include "tls/session_callbacks.h"
 
@@ -16,11 +18,17 @@ namespace pccl::tls {
 namespace {
 
 constexpr std::string_view kLinkLabel = "EXPORTER-pccl-link";
+constexpr std::string_view kRecordsLabel = "EXPORTER-pccl-records";
+/// The contexts of that label have the version of the records, the cipher and the direction.
+constexpr std::string_view kFromDialler = "1 AEGIS-128L from the dialler";
+constexpr std::string_view kFromAcceptor = "1 AEGIS-128L from the acceptor";
 constexpr std::size_t kMaxLinkName = 128;
 static_assert(RecordSealer::kMaxPlain == SSL3_RT_MAX_PLAIN_LENGTH);
 
-bool export_secret(SSL *ssl, std::string_view label, std::span<std::uint8_t> out) {
-    return SSL_export_keying_material(ssl, out.data(), out.size(), label.data(), label.size(), nullptr, 0, 0) == 1;
+bool export_secret(SSL *ssl, std::string_view label, std::span<std::uint8_t> out, std::string_view context = {}) {
+    return SSL_export_keying_material(ssl, out.data(), out.size(), label.data(), label.size(),
+                                      reinterpret_cast<const unsigned char *>(context.data()), context.size(),
+                                      context.empty() ? 0 : 1) == 1;
 }
 
 /// A session that holds the secret of a link. Null: OpenSSL failed.
@@ -164,6 +172,7 @@ bool Session::finish() {
     } else {
         peer_.reset();
     }
+    record_kind_ = context_->agreed_records(ssl_.get());
     return export_secret(ssl_.get(), kLinkLabel, link_secret_);
 }
 
@@ -233,7 +242,24 @@ bool Session::check_names(X509 *leaf) {
 
 // ------------------------------------------------------------------------------------------------------------------ records --
 
-StreamSecurity::Records Session::take_records(const std::shared_ptr<StreamSecurity> &self) { return {self, self}; }
+/// The exporter depends on the whole handshake with its fresh key exchange, so every connection has its own two secrets. A second
+/// call would repeat their nonces, so it fails.
+StreamSecurity::Records Session::take_records(const std::shared_ptr<StreamSecurity> &self) {
+    if (record_kind_ == RecordKind::tls) return {self, self};
+    if (std::exchange(records_taken_, true)) throw std::logic_error("the records of a connection were taken twice");
+    struct Exported {
+        RecordKeys::Secret secret{};
+        ~Exported() { OPENSSL_cleanse(secret.data(), secret.size()); }
+    };
+    Exported sending;
+    Exported receiving;
+    if (!export_secret(ssl_.get(), kRecordsLabel, sending.secret, dials_ ? kFromDialler : kFromAcceptor) ||
+        !export_secret(ssl_.get(), kRecordsLabel, receiving.secret, dials_ ? kFromAcceptor : kFromDialler))
+        throw std::bad_alloc();  // The same exporter has just worked for the secret of the link.
+    SSL_free_buffers(ssl_.get());
+    return {std::make_shared<AegisSealer>(*sodium(), sending.secret),
+            std::make_shared<AegisOpener>(*sodium(), receiving.secret, dials_ ? self : nullptr)};
+}
 
 StreamSecurity::Sealed Session::seal(std::span<const iovec> from, std::span<std::byte> out) {
     IoParts parts(from);
@@ -282,7 +308,7 @@ StreamSecurity::Opened Session::not_opened(std::size_t consumed) {
     if (alerted) {
         why_ = queued_error("the other end refused the connection");
     } else {
-        why_ = "a record does not authenticate: it was changed, lost, repeated or moved on its way";
+        why_ = kBadRecord;
         if (!opened_any_) why_ += ", or the other end runs PCCL 2.0, which needs an upgrade";
     }
     ERR_clear_error();

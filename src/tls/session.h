@@ -20,6 +20,8 @@ namespace pccl::tls {
 
 /// The beginning of the reason why a handshake has failed, if the other end has sent an alert.
 inline constexpr const char *kRefusedByOtherEnd = "the other end refused the handshake: ";
+/// The reason why a connection has failed, if one of its records is not genuine.
+inline constexpr const char *kBadRecord = "a record does not authenticate: it was changed, lost, repeated or moved on its way";
 
 /// A secret of the two ends of a link, from the handshake of its first lane. The other lanes resume with it, without signatures.
 using LinkSecret = std::array<std::uint8_t, 32>;
@@ -64,6 +66,8 @@ public:
     const std::optional<PeerName> &peer() const { return peer_; }
     bool showed_certificate() const { return showed_certificate_; }
     bool resumed() const { return resumed_; }
+    /// The records on which the ends have agreed.
+    RecordKind record_kind() const { return record_kind_; }
     /// For the further lanes of the link. Lanes only.
     const LinkSecret &link_secret() const { return link_secret_; }
 
@@ -101,6 +105,8 @@ private:
     std::optional<PeerName> peer_;
     LinkSecret link_secret_{};
     bool showed_certificate_ = false, resumed_ = false, not_tls_ = false, heard_ = false;
+    RecordKind record_kind_ = RecordKind::tls;
+    bool records_taken_ = false;
     std::string why_;
     mutable std::mutex mutex_;  ///< It guards the state of the records, and `why_`.
 };
