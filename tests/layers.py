@@ -60,7 +60,7 @@ USES_THE_C_INTERFACE = {"api", "train"}
 OWNERS = {
     "uv.h": "master", "uv/": "master", "asio": "peer", "boost/": "peer", "spdlog/": "base", "fmt/": "base", "xxhash.h": "kernel",
     "xxh3.h": "kernel", "hwy/": "kernel", "cuda": "device", "immintrin.h": "kernel", "arm_neon.h": "kernel", "zstd": "codec",
-    "openssl/": "tls", "sqlite3.h": "master", "nlohmann/": "master",
+    "openssl/": "tls", "sodium": "tls", "sqlite3.h": "master", "nlohmann/": "master",
 }
 ALSO = {"system": {"uv.h"}, "train": {"hwy/", "xxhash.h"}, "device": {"xxhash.h"}, "peer": {"nlohmann/"}}
 IMPURE_HEADERS = {

@@ -64,7 +64,7 @@ const char *const kLaunchersModule = R\"py(@LAUNCHERS@)py\";\n")
 
   add_executable(pccl-doctor doctor/main.cc doctor/checks.cc doctor/gpu.cc doctor/links.cc)
   target_include_directories(pccl-doctor PRIVATE ${CMAKE_CURRENT_SOURCE_DIR} ${PROJECT_SOURCE_DIR}/src)
-  target_link_libraries(pccl-doctor PRIVATE pccl_common pccl_base pccl_kernel pccl_device pccl_net OpenSSL::Crypto CLI11::CLI11 nlohmann_json::nlohmann_json)
+  target_link_libraries(pccl-doctor PRIVATE pccl_common pccl_base pccl_kernel pccl_device pccl_net pccl_tls CLI11::CLI11 nlohmann_json::nlohmann_json)
   install(TARGETS pccl-doctor RUNTIME DESTINATION ${CMAKE_INSTALL_BINDIR})
 else()
   foreach(program pccl-relay pccl-trace pccl-run pccl-doctor)

@@ -7,6 +7,8 @@
 # "x86_64 aarch64". Those for x86-64 have the library for GPUs, built with CUDA 12.8: it works with the drivers of a PyTorch for CUDA 12.
 #
 # Without it, they come from this machine. The wheels work on machines of its kind with its glibc or a newer one.
+#
+# A wheel without libsodium would be slow on every machine, so the build fails without it, unless PCCL_SODIUM is OFF.
 set -euo pipefail
 
 build="$(realpath "$1")"
@@ -24,7 +26,8 @@ make() {
     local requested="$plat" wheel
     [[ $plat == *"$(uname -m)" ]] || requested=auto
     rm -rf "$root/build-wheel" "$raw"/*.whl "$raw/repaired"
-    "$1" -m pip wheel --quiet --no-deps --wheel-dir "$raw" --config-settings=build-dir="$root/build-wheel" "${@:2}" "$root"
+    "$1" -m pip wheel --quiet --no-deps --wheel-dir "$raw" --config-settings=build-dir="$root/build-wheel" \
+        --config-settings=cmake.define.PCCL_SODIUM="${PCCL_SODIUM:-ON}" "${@:2}" "$root"
     PATH="$build/venv/bin:$PATH" "$build/venv/bin/auditwheel" repair --plat "$requested" --wheel-dir "$raw/repaired" "$raw"/*.whl
     wheel="$(basename "$raw"/repaired/*.whl)"
     if [[ $plat != auto ]] && ! [[ $wheel =~ manylinux_2_([0-9]+)_ && ${BASH_REMATCH[1]} -le $(cut -d_ -f3 <<<"$plat") ]]; then

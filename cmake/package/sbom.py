@@ -2,6 +2,7 @@
 """Writes the list of the software in the packages (SBOM) as a CycloneDX file: sbom.py BUILD. `make package` runs it.
 
 The list has the Debian packages of this machine whose libraries the programs load, and those whose headers are compiled into them.
+It also has the copy of libsodium that the packages contain.
 """
 
 import pathlib
@@ -57,16 +58,30 @@ def component(package, how):
                      properties=[Property(name="pccl:use", value=how)])
 
 
+def sodium_in(cache: str) -> list[Component]:
+    """The private copy of libsodium, if the build with this CMakeCache.txt has one."""
+    entries = dict(re.findall(r"^PCCL_SODIUM_(VERSION|SOURCE):INTERNAL=(.*)$", cache, re.MULTILINE))
+    if not entries:
+        return []
+    version = entries["VERSION"]
+    properties = [Property(name="pccl:use", value="contained as libpccl_sodium.so"), Property(name="pccl:source", value=entries["SOURCE"])]
+    return [Component(type=ComponentType.LIBRARY, name="libsodium", version=version, bom_ref="libsodium",
+                      purl=PackageURL("generic", None, "libsodium", version), licenses=[DisjunctiveLicense(id="ISC")],
+                      properties=properties)]
+
+
 def main():
     if len(sys.argv) != 2:
         sys.exit(__doc__)
     build = pathlib.Path(sys.argv[1]).resolve()
-    version = re.search(r"CMAKE_PROJECT_VERSION:STATIC=(\S+)", (build / "CMakeCache.txt").read_text()).group(1)
+    cache = (build / "CMakeCache.txt").read_text()
+    version = re.search(r"CMAKE_PROJECT_VERSION:STATIC=(\S+)", cache).group(1)
     ours = Component(type=ComponentType.LIBRARY, name="pccl", version=version, bom_ref="pccl", licenses=[DisjunctiveLicense(id="MIT")])
     bom = Bom()
     bom.metadata.component = ours
     parts = [component(package, "loaded at run time") for package in sorted(owners(loaded_libraries(build)))]
     parts += [component(package, "compiled in") for package in COMPILED_IN]
+    parts += sodium_in(cache)
     charts = (pathlib.Path(__file__).parents[2] / "tools/status/third_party/dygraph.min.js").read_text().split(",", 1)[0].split()[-1]
     parts.append(Component(type=ComponentType.LIBRARY, name="dygraphs", version=charts, bom_ref="dygraphs",
                            purl=PackageURL("npm", None, "dygraphs", charts), properties=[Property(name="pccl:use", value="compiled in")]))

@@ -28,14 +28,14 @@ bool fips_is_in_force() {
 
 void *open_sodium(std::string &why) {
     void *const library = sys::load_library(sys::folder_of_this_code() + kSodiumFile, why);
-    // A program that was linked with libpccl.a has the library's folder in its run path. Other systems would search the current folder.
+    // A program that was linked with libpccl.a has the library's folder in its run path. Other systems would search the current
+    // folder.
     if (library != nullptr || !sys::kIsLinux) return library;
     std::string why_not_on_path;
     return sys::load_library(kSodiumFile, why_not_on_path);
 }
 
-template <typename Function>
-bool find_in_sodium(void *library, const char *name, Function *&function) {
+template <typename Function> bool find_in_sodium(void *library, const char *name, Function *&function) {
     function = reinterpret_cast<Function *>(sys::function_of(library, name));
     return function != nullptr;
 }
@@ -46,8 +46,8 @@ std::string load_sodium(Sodium &functions) {
     std::string why;
     void *const library = open_sodium(why);
     if (library == nullptr) {
-        return "libsodium cannot be loaded: " + why + ". Build PCCL with libsodium (docs/start/install.md), and keep " + kSodiumFile +
-               " in the folder of PCCL's library";
+        return "libsodium cannot be loaded: " + why + ". Build PCCL with libsodium (docs/start/install.md), and keep " +
+               kSodiumFile + " in the folder of PCCL's library";
     }
     int (*initialize)() = nullptr;
     // libsodium has this cipher under the conditions under which AEGIS uses AES instructions, both when compiled and at run time.

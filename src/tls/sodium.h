@@ -7,18 +7,19 @@
 
 namespace pccl::tls {
 
-/// The two functions have the signatures of libsodium's crypto_aead_aegis128l_{en,de}crypt_detached. Keys and nonces have 16 bytes,
-/// and tags have 32. After a bad tag, `decrypt` returns -1 and has filled `m` with zeros.
+/// The two functions have the signatures of libsodium's crypto_aead_aegis128l_{en,de}crypt_detached. Keys and nonces have 16
+/// bytes, and tags have 32. After a bad tag, `decrypt` returns -1 and has filled `m` with zeros.
 struct Sodium {
-    int (*encrypt)(unsigned char *c, unsigned char *mac, unsigned long long *maclen, const unsigned char *m, unsigned long long mlen,
-                   const unsigned char *ad, unsigned long long adlen, const unsigned char *nsec, const unsigned char *npub,
+    int (*encrypt)(unsigned char *c, unsigned char *mac, unsigned long long *maclen, const unsigned char *m,
+                   unsigned long long mlen, const unsigned char *ad, unsigned long long adlen, const unsigned char *nsec,
+                   const unsigned char *npub, const unsigned char *k);
+    int (*decrypt)(unsigned char *m, unsigned char *nsec, const unsigned char *c, unsigned long long clen,
+                   const unsigned char *mac, const unsigned char *ad, unsigned long long adlen, const unsigned char *npub,
                    const unsigned char *k);
-    int (*decrypt)(unsigned char *m, unsigned char *nsec, const unsigned char *c, unsigned long long clen, const unsigned char *mac,
-                   const unsigned char *ad, unsigned long long adlen, const unsigned char *npub, const unsigned char *k);
 };
 
-/// Null if this process cannot use AEGIS-128L: no libsodium, no AES instructions that libsodium uses, or OpenSSL's FIPS provider is
-/// in force. The first call decides for the life of the process. Any thread.
+/// Null if this process cannot use AEGIS-128L: no libsodium, no AES instructions that libsodium uses, or OpenSSL's FIPS provider
+/// is in force. The first call decides for the life of the process. Any thread.
 const Sodium *sodium();
 
 /// Why sodium() is null, as a sentence for a user; empty otherwise.

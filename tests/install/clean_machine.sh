@@ -50,6 +50,8 @@ wait
 mount -t proc proc "$machine/proc"
 mount --bind /dev "$machine/dev"
 
+must in_machine sh -c 'pccl-doctor --master 127.0.0.1:1 | grep "^good  *records"' # the package has libsodium
+
 say "compile a program"
 in_machine sh -ec 'apt-get install -qq -y --no-install-recommends /new/libpccl-dev_*.deb gcc libc6-dev pkg-config
     gcc -D_GNU_SOURCE -o /root/hello /new/hello.c $(pkg-config --cflags --libs pccl)' >>"$log" 2>&1
@@ -72,6 +74,7 @@ say "the wheel, with nothing but pip"
 in_machine sh -ec 'python3 -m venv /root/venv; /root/venv/bin/pip install --quiet /new/pccl-*.whl' >>"$log" 2>&1
 in_machine /root/venv/bin/pccl-perf -t 3 -b 64K -e 64K -n 5 | tail -1
 in_machine /root/venv/bin/python -c 'import pccl; print("pccl", pccl.__version__)'
+must in_machine sh -c '/root/venv/bin/pccl-doctor --master 127.0.0.1:1 | grep "^good  *records"'
 # A module that exports C++ symbols crashes in a process that has loaded another version of them, as PyTorch does with libstdc++.
 nm --dynamic --defined-only "$machine"/root/venv/lib/python3.??/site-packages/pccl/_pccl*.so >"$machine/root/exported"
 must_not grep -m 1 ' _Z' "$machine/root/exported"

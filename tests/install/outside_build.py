@@ -3,6 +3,7 @@
 import argparse
 import os
 import pathlib
+import re
 import shlex
 import shutil
 import subprocess
@@ -43,6 +44,16 @@ def by_pkg_config(args, prefix, work, static):
     return program
 
 
+def check_sodium(prefix: pathlib.Path, program: pathlib.Path, is_static: bool) -> None:
+    """libpccl.so finds libsodium in its own folder. A program that contains the library needs that folder in its run path."""
+    [sodium] = prefix.rglob("libpccl_sodium.so")
+    if not sodium.with_name("libpccl.a").exists() or not list(prefix.rglob("libsodium.LICENSE")):
+        sys.exit(f"{sodium} is not in the folder of the libraries, or its licence is missing")
+    run_path = ":".join(re.findall(r"R(?:UN)?PATH.*\[(.*)\]", run(["readelf", "--dynamic", program])))
+    if is_static and sodium.parent.resolve() not in [pathlib.Path(folder).resolve() for folder in run_path.split(":")]:
+        sys.exit(f"the run path '{run_path}' does not lead to {sodium}")
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--how", choices=["cmake", "cmake-static", "pkg-config", "pkg-config-static"], required=True)
@@ -67,6 +78,8 @@ def main():
         needs = "libpccl" in run(["ldd", program])
         if needs == args.how.endswith("static"):
             sys.exit(f"{'needs' if needs else 'does not need'} libpccl.so")
+        if list(pathlib.Path(args.build).glob("lib/libpccl_sodium.so")):
+            check_sodium(prefix, program, args.how.endswith("static"))
         print(run([program], env=dict(os.environ, LD_LIBRARY_PATH=":".join(libraries))), end="")
 
 

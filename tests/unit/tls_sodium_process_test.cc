@@ -1,5 +1,5 @@
-// libsodium in processes that have another copy of it, or OpenSSL's FIPS property. Each case starts a new process, because the first
-// call of sodium() decides.
+// libsodium in processes that have another copy of it, or OpenSSL's FIPS property. Each case starts a new process, because the
+// first call of sodium() decides.
 #include <cstdio>
 #include <cstdlib>
 

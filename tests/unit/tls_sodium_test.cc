@@ -18,7 +18,8 @@ protected:
 
     static Octets octets(std::string_view digits) {
         Octets made;
-        for (const std::byte byte : from_hex(digits)) made.push_back(static_cast<unsigned char>(byte));
+        for (const std::byte byte : from_hex(digits))
+            made.push_back(static_cast<unsigned char>(byte));
         return made;
     }
 

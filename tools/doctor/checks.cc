@@ -116,6 +116,12 @@ Finding shared_memory() {
             "PCCL needs none, but PyTorch's data loaders do: start the container with --shm-size=8g"};
 }
 
+Finding records(const std::string &why_no_aegis) {
+    if (why_no_aegis.empty()) return {Grade::good, "records", "links can use AEGIS-128L of libsodium", ""};
+    return {Grade::warning, "records", "links will use TLS records, which are about half as fast on a fast network",
+            why_no_aegis};
+}
+
 }  // namespace
 
 Finding check_version(const std::string &master, const std::string &own) {
@@ -140,23 +146,20 @@ Finding check_cipher(std::pair<unsigned, unsigned> openssl, const std::string &c
     if (openssl >= std::pair(3U, 1U) || !has("vaes") || !has("vpclmulqdq") || !has("avx512bw"))
         return {Grade::good, "cipher", "AES-128-GCM of " + name, ""};
     return {Grade::good, "cipher",
-            name + " does not use this processor's VAES with AVX-512. If encryption limits a fast network, install the wheel "
+            name + " does not use this processor's VAES with AVX-512. If TLS records limit a fast network, install the wheel "
                    "that `make wheel` builds with micromamba, or build with OpenSSL 3.1 or newer",
             ""};
 }
 
-std::vector<Finding> check_machine(const pcclCommConfig_t &config) {
+std::vector<Finding> check_machine(const pcclCommConfig_t &config, const std::string &why_no_aegis) {
     std::ifstream cpus("/proc/cpuinfo");
     std::string flags;
     while (std::getline(cpus, flags) && !flags.starts_with("flags")) {
     }
-    return {host_name(),
-            port(config),
-            congestion_control(),
-            socket_buffers(),
-            file_limit(),
-            shared_memory(),
-            check_cipher({OPENSSL_version_major(), OPENSSL_version_minor()}, flags)};
+    return {host_name(),           port(config),
+            congestion_control(),  socket_buffers(),
+            file_limit(),          shared_memory(),
+            records(why_no_aegis), check_cipher({OPENSSL_version_major(), OPENSSL_version_minor()}, flags)};
 }
 
 std::vector<Finding> check_master(const pcclCommConfig_t &config, nlohmann::json &status) {

@@ -20,8 +20,8 @@ struct Finding {
     std::string remedy;  ///< what to do; "" if good
 };
 
-/// Clocks, host name, ports, TCP settings, limits and shared memory.
-std::vector<Finding> check_machine(const pcclCommConfig_t &config);
+/// Host name, ports, TCP settings, limits, shared memory and ciphers. `why_no_aegis` is "" if links can use AEGIS records.
+std::vector<Finding> check_machine(const pcclCommConfig_t &config, const std::string &why_no_aegis);
 
 /// Asks the master for the status of its run, which then is in `status`. It is null if no master answers.
 std::vector<Finding> check_master(const pcclCommConfig_t &config, nlohmann::json &status);

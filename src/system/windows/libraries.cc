@@ -10,7 +10,8 @@ namespace pccl::sys {
 void *load_library(const std::string &name, std::string &why) {
     const std::filesystem::path path(std::u8string(name.begin(), name.end()));
     // The library's own dependencies are in its folder. The current folder and PATH are not searched.
-    const HMODULE library = ::LoadLibraryExW(path.c_str(), nullptr, LOAD_LIBRARY_SEARCH_DLL_LOAD_DIR | LOAD_LIBRARY_SEARCH_DEFAULT_DIRS);
+    const HMODULE library =
+        ::LoadLibraryExW(path.c_str(), nullptr, LOAD_LIBRARY_SEARCH_DLL_LOAD_DIR | LOAD_LIBRARY_SEARCH_DEFAULT_DIRS);
     const DWORD error = ::GetLastError();
     why = library != nullptr ? "" : name + ": error " + std::to_string(error) + " of Windows";
     return library;

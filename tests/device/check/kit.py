@@ -32,7 +32,8 @@ PROGRAMS = (
     "pccl-test-peer",
     "train_tests",
 )
-LIBRARIES = ("libpccl.so*", "libpccl_cuda.so", "libpccl_cuda_memory.so", "libpccl_simulated_device.so")
+SODIUM = "libpccl_sodium.so"
+LIBRARIES = ("libpccl.so*", "libpccl_cuda.so", "libpccl_cuda_memory.so", "libpccl_simulated_device.so", SODIUM)
 STABLE_MODULE = "lib/gpu-kit/_pccl.abi3.so"
 SYSTEM_LIBRARY = re.compile(r"lib(c|m|dl|rt|pthread|resolv|stdc\+\+|gcc_s|ssl|crypto|z)\.so")
 """The GPU's machine must have these. Python and PyTorch load them too, and may need newer ones than this machine has."""
@@ -47,6 +48,8 @@ def copy_programs(build: pathlib.Path, kit: pathlib.Path) -> None:
                 sys.exit(f"the kit cannot be packed: {build / folder / pattern} is missing. Build the target pccl-gpu-kit")
             for file in files:
                 shutil.copy(file, kit / folder, follow_symlinks=False)
+    (kit / "bin" / SODIUM).symlink_to(f"../lib/{SODIUM}")  # for the programs that contain the library
+    shutil.copy(TESTS.parents[1] / "cmake/package/libsodium.LICENSE", kit / "lib")
 
 
 def copy_package(build: pathlib.Path, kit: pathlib.Path) -> None:

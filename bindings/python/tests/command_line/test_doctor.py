@@ -1,6 +1,7 @@
 """Each test causes a fault on this machine that pccl-doctor must name. tests/netlab/doctor_test.py has the faults between machines."""
 
 import os
+import pathlib
 import re
 import subprocess
 
@@ -43,6 +44,16 @@ def test_fault_of_this_machine_is_named(about):
     found, _ = doctor(prepare=prepare)
     grade, text = found[about]
     assert grade == "warning" and re.search(words, text) and "-> " in text, found
+
+
+def test_missing_libsodium_is_named_with_its_cost() -> None:
+    grade, text = doctor()[0]["records"]
+    assert grade == "good" or "AES instructions" in text
+    if not permitted():
+        pytest.skip(REASON)
+    library = pathlib.Path(pccl.__file__).with_name("libpccl_sodium.so").resolve()
+    grade, text = doctor(prepare=f"mount --bind /dev/null {library}")[0]["records"]
+    assert grade == "warning" and "half as fast" in text and "-> libsodium cannot be loaded" in text
 
 
 def test_master_is_reached_and_compared():

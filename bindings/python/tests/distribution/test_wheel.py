@@ -11,7 +11,11 @@ import zipfile
 
 import pytest
 
+import pccl
+
 SOURCE = os.environ.get("PCCL_SOURCE")
+SODIUM = str(pathlib.Path(pccl.__file__).with_name("libpccl_sodium.so"))
+"""A test must not download libsodium, so its builds take the copy of this one."""
 USE = """
 import pathlib, sys, threading, pccl
 assert pathlib.Path(pccl.__file__).is_relative_to(sys.prefix), pccl.__file__
@@ -41,6 +45,7 @@ def run(*command, **options):
 @pytest.mark.skipif(not SOURCE, reason="PCCL_SOURCE is not set to the source tree")
 def test_wheel_contains_everything_that_it_needs(tmp_path):
     environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
+    environment["PCCL_SODIUM_LIBRARY"] = SODIUM
     build = pathlib.Path(SOURCE, "build-wheel")  # here the compiler's cache has the objects of the other build folders
     shutil.rmtree(build, ignore_errors=True)
     try:
@@ -54,7 +59,7 @@ def test_wheel_contains_everything_that_it_needs(tmp_path):
     here = {path.name for path in pathlib.Path(SOURCE, "bindings/python/pccl").iterdir() if path.suffix in (".py", ".pyi", ".typed")}
     assert here <= package and any(name.startswith("_pccl.") and name.endswith(".so") for name in package)
     assert "libpccl_cuda.so" in package or not shutil.which("nvcc")
-    assert "pccl/bin/pccl-masters" in names
+    assert {"pccl/bin/pccl-masters", "pccl/libpccl_sodium.so", "pccl/libsodium.LICENSE"} <= set(names)
     assert not [name for name in names if not name.startswith(("pccl/", "pccl-"))], "the wheel has files outside of the package"
 
     run(sys.executable, "-m", "venv", "--without-pip", tmp_path / "venv")
@@ -63,6 +68,8 @@ def test_wheel_contains_everything_that_it_needs(tmp_path):
     assert "pccl_master = pccl.master:main" in zipfile.ZipFile(wheel).read(next(n for n in names if n.endswith("entry_points.txt"))).decode()
     version = run(tmp_path / "venv/bin/python", "-c", USE, env=environment, cwd=tmp_path).strip()
     assert wheel.name.startswith(f"pccl-{version}-")
+    doctor = subprocess.run([f"{site}/pccl/bin/pccl-doctor", "--master", "127.0.0.1:1"], capture_output=True, text=True, check=False)
+    assert "records" in doctor.stdout and "libsodium cannot be loaded" not in doctor.stdout
 
 
 @pytest.mark.skipif(not SOURCE, reason="PCCL_SOURCE is not set to the source tree")
@@ -85,6 +92,6 @@ def test_folder_of_the_bindings_builds_the_same_package(tmp_path):
     assert (folder / "pyproject.toml").samefile(pathlib.Path(SOURCE, "pyproject.toml"))
     settings = tomllib.loads((folder / "pyproject.toml").read_text())["tool"]["scikit-build"]
     define = [f"-D{name}={value}" for name, value in settings["cmake"]["define"].items()]
-    run("cmake", "-G", "Ninja", "-S", folder, "-B", tmp_path, f"-DPython_EXECUTABLE={sys.executable}", *define)
+    run("cmake", "-G", "Ninja", "-S", folder, "-B", tmp_path, f"-DPython_EXECUTABLE={sys.executable}", f"-DPCCL_SODIUM_LIBRARY={SODIUM}", *define)
     steps = run("ninja", "-C", tmp_path, "-t", "commands", *settings["build"]["targets"])
     assert "_pccl.dir/" in steps and "quantize.cc.o" in steps
