@@ -35,6 +35,14 @@ Result<bool> local_links(const pcclCommConfig_t &config) {
     return config.local_links == pcclLocalLinksAuto && text != "tcp";
 }
 
+/// The best records that links can use.
+Result<tls::RecordKind> best_records() {
+    const std::string text = word_variable("PCCL_RECORDS");
+    if (text == "tls") return tls::RecordKind::tls;
+    if (text.empty() || text == "auto") return tls::RecordKind::aegis;
+    return invalid(unknown_value("PCCL_RECORDS") + ". Set auto or tls");
+}
+
 /// The number of I/O threads and workers that the user has set, or 0.
 Result<std::size_t> io_threads(const pcclCommConfig_t &config) {
     if (config.io_threads > peer::WorkerLimit::kMost)
@@ -57,6 +65,9 @@ Result<peer::Options> to_options(const pcclCommConfig_t &config) {
     if (!target) return target.error();
     options.masters = std::move(target->masters);
     options.security = std::move(target->security);
+    const auto records = best_records();
+    if (!records) return records.error();
+    options.security.records = *records;
     options.group = GroupId{config.peer_group};
     options.lanes = config.p2p_connection_pool_size;
     if (options.lanes > wire::kMaxLanes) {

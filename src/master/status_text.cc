@@ -106,7 +106,8 @@ json to_json(const LinkStatus &link) {
             {"mbit_forth", link.mbit_forth},
             {"mbit_back", link.mbit_back},
             {"retransmitted", link.retransmitted},
-            {"way", link.up ? wire::name_of(link.way) : ""}};
+            {"way", link.up ? wire::name_of(link.way) : ""},
+            {"records", link.up ? wire::name_of(link.records) : ""}};
 }
 
 json to_json(const Finding &finding) {

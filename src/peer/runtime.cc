@@ -531,7 +531,13 @@ void Runtime::finish(CallId id, const Complete &complete) {
 void Runtime::on_link_up(Link &link) {
     links_.recorder().note("connected to " + to_string(link.other()));
     const auto round_trip_us = std::clamp<Duration::rep>(link.round_trip().count(), 0, UINT32_MAX);
-    feed(LinkEvent{link.other(), link.attempt(), true, "", static_cast<std::uint32_t>(round_trip_us), link.way()});
+    const Route route = link.route();
+    if (!wire::is_trial(link.attempt())) {
+        PCCL_LOG_INFO("%s: the link to %s uses %s", to_string(peer_.id()).c_str(), to_string(link.other()).c_str(),
+                      wire::text_of(route.records));
+    }
+    feed(LinkEvent{link.other(), link.attempt(), true, "", static_cast<std::uint32_t>(round_trip_us), route.way,
+                   wire::PathFault::none, route.records});
 }
 
 void Runtime::on_link_down(Link &link, const std::string &why) {
@@ -539,7 +545,7 @@ void Runtime::on_link_down(Link &link, const std::string &why) {
     links_.recorder().note(loss);
     // The master logs only the first report of the two ends, and that end may know no more than that the other one has closed.
     PCCL_LOG_INFO("%s: %s", to_string(peer_.id()).c_str(), loss.c_str());
-    feed(LinkEvent{link.other(), link.attempt(), false, why, 0, link.way(), link.fault()});
+    feed(LinkEvent{link.other(), link.attempt(), false, why, 0, link.route().way, link.fault()});
 }
 
 void Runtime::op_finished(const OpId &op) { feed(OpFinished{op}); }

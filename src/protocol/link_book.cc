@@ -60,6 +60,7 @@ LinkBook::Change LinkBook::report(Time now, PeerId from, const wire::LinkReport 
             entry.state = State::up;
             entry.tries = 0;
             entry.why.clear();
+            entry.records = report.records;
             const bool was_relayed = std::exchange(entry.way, report.way) == wire::Way::relayed;
             if (was_relayed != entry.relayed()) entry.mbit_forth = entry.mbit_back = 0;
             if (!entry.relayed()) entry.search = {};
@@ -186,6 +187,7 @@ void LinkBook::restore(PeerId a, PeerId b, const wire::KnownLink &forth, const w
     entry.state = State::up;
     entry.first_up = entry.second_up = true;
     entry.way = forth.way;
+    entry.records = forth.records;
     entry.round_trip_us = std::max(forth.round_trip_us, back.round_trip_us);
     entry.least_round_trip_us = std::min(forth.round_trip_us, back.round_trip_us);
 }

@@ -62,13 +62,14 @@ public:
         int breaks = 0;  ///< times it broke; reset after kForgiveAfter without a break
         Time broke_at;
         Time down_since;
-        bool first_up = false, second_up = false;  ///< reported by the peer with the smaller id, by the other one
-        std::string why;                           ///< why it is not up
-        std::uint32_t round_trip_us = 0;           ///< the longer of the two ends' measurements
-        std::uint32_t least_round_trip_us = 0;     ///< the shorter one
-        double mbit_forth = 0, mbit_back = 0;      ///< first to second, second to first; 0: not measured
-        Time wanted;                               ///< when a peer last requested it; 0: never
-        wire::Way way = wire::Way::direct;         ///< while it is up
+        bool first_up = false, second_up = false;      ///< reported by the peer with the smaller id, by the other one
+        std::string why;                               ///< why it is not up
+        std::uint32_t round_trip_us = 0;               ///< the longer of the two ends' measurements
+        std::uint32_t least_round_trip_us = 0;         ///< the shorter one
+        double mbit_forth = 0, mbit_back = 0;          ///< first to second, second to first; 0: not measured
+        Time wanted;                                   ///< when a peer last requested it; 0: never
+        wire::Way way = wire::Way::direct;             ///< while it is up
+        wire::Records records = wire::Records::plain;  ///< while it is up
         Search search;
         Trial trial;
         PathMemory paths;

@@ -128,6 +128,7 @@ struct LinkEvent {
     std::uint32_t round_trip_us = 0;
     wire::Way way = wire::Way::direct;
     wire::PathFault fault = wire::PathFault::none;
+    wire::Records records = wire::Records::plain;
 };
 /// This peer holds the whole result of the operation.
 struct OpFinished {

@@ -230,11 +230,12 @@ void Peer::resend() {
 }
 
 void Peer::on_link_event(const LinkEvent &in) {
-    const wire::LinkReport report{in.other, in.attempt, in.up, in.round_trip_us, in.why, in.way, in.fault};
+    const wire::LinkReport report{in.other, in.attempt, in.up, in.round_trip_us, in.why, in.way, in.fault, in.records};
     const auto link = links_.find(in.other);
     if (link != links_.end() && link->second.attempt == in.attempt) {
         link->second.up = in.up;
         link->second.way = in.way;
+        link->second.records = in.records;
         if (in.up) link->second.round_trip_us = std::max(1u, in.round_trip_us);
     }
     if (away())

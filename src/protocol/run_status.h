@@ -87,11 +87,12 @@ struct OperationStatus {
 struct LinkStatus {
     PeerId first, second;
     bool up = false;
-    std::string why;                       ///< why it is not up
-    std::uint32_t round_trip_us = 0;       ///< 0: not measured
-    double mbit_forth = 0, mbit_back = 0;  ///< first to second, second to first; 0: not measured
-    std::uint64_t retransmitted = 0;       ///< segments, in both directions
-    wire::Way way = wire::Way::direct;     ///< while it is up
+    std::string why;                               ///< why it is not up
+    std::uint32_t round_trip_us = 0;               ///< 0: not measured
+    double mbit_forth = 0, mbit_back = 0;          ///< first to second, second to first; 0: not measured
+    std::uint64_t retransmitted = 0;               ///< segments, in both directions
+    wire::Way way = wire::Way::direct;             ///< while it is up
+    wire::Records records = wire::Records::plain;  ///< while it is up
 };
 
 struct GroupStatus {

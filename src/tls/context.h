@@ -13,16 +13,13 @@
 
 #include "base/result.h"
 #include "tls/keys.h"
+#include "tls/record_kind.h"
 
 namespace pccl::tls {
 
 /// The two kinds of connections. Each end names the kind in its first message (ALPN), so that one kind is never taken for the
 /// other.
 enum class Kind { control, lane };
-
-/// The records that follow a handshake: those of TLS, or those of aegis_records.h. The ends of a lane agree on them through ALPN,
-/// which the handshake authenticates.
-enum class RecordKind { tls, aegis };
 
 /// The certificate that one end shows to the other, and its key.
 struct Identity {

@@ -25,6 +25,24 @@ constexpr const char *name_of(Way way) {
     return kNames.at(static_cast<std::size_t>(way));
 }
 
+/// The form in which the bytes of a link travel.
+enum class Records : std::uint8_t {
+    plain = 0,  ///< over TCP without encryption
+    memory,     ///< through shared memory
+    tls,
+    aegis,
+};
+template <> struct EnumLimit<Records> { static constexpr unsigned value = 4; };
+constexpr const char *name_of(Records records) {
+    constexpr std::array kNames{"plain", "memory", "tls", "aegis"};
+    return kNames.at(static_cast<std::size_t>(records));
+}
+/// Returns the name for a log.
+constexpr const char *text_of(Records records) {
+    constexpr std::array kTexts{"plain TCP", "shared memory", "TLS records", "AEGIS records"};
+    return kTexts.at(static_cast<std::size_t>(records));
+}
+
 /// What the failure of a link shows about its path.
 enum class PathFault : std::uint8_t {
     none = 0,       ///< nothing: the connection was refused, reset or closed

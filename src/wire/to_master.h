@@ -112,9 +112,10 @@ struct LinkReport {
     std::string why;
     Way way = Way::direct;
     PathFault fault = PathFault::none;
+    Records records = Records::plain;
 };
 template <class V> void visit(V &v, LinkReport &m) {
-    v(m.other, m.attempt, m.up, m.round_trip_us, bounded(m.why, kMaxText), m.way, m.fault);
+    v(m.other, m.attempt, m.up, m.round_trip_us, bounded(m.why, kMaxText), m.way, m.fault, m.records);
 }
 
 /// The vote to admit newcomers. `call` numbers this peer's calls, so that a late answer is not taken for that of the next call.
@@ -297,8 +298,9 @@ struct KnownLink {
     bool up = false;
     std::uint32_t round_trip_us = 0;
     Way way = Way::direct;
+    Records records = Records::plain;
 };
-template <class V> void visit(V &v, KnownLink &m) { v(m.other, m.attempt, m.epoch, m.up, m.round_trip_us, m.way); }
+template <class V> void visit(V &v, KnownLink &m) { v(m.other, m.attempt, m.epoch, m.up, m.round_trip_us, m.way, m.records); }
 
 /// The first message to a master that has restarted: the identity of this peer. The master answers Welcome with the same id, or
 /// Removed. A newcomer that the journal does not know gets a Welcome with a new id.

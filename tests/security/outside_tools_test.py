@@ -1,4 +1,4 @@
-"""Outside tools understand PCCL's connections: openssl s_client talks to the master, and tshark decrypts a link."""
+"""Outside tools understand PCCL's connections: openssl s_client talks to the master, and tshark decrypts a link with TLS records."""
 
 import argparse
 import contextlib
@@ -67,7 +67,7 @@ def tshark(master, key_log):
     packets, peers = [], []
     with tempfile.TemporaryDirectory() as name, contextlib.ExitStack() as stack:
         folder = pathlib.Path(name)
-        environment = {**os.environ, "LD_PRELOAD": key_log, "KEY_LOG": str(folder / "keys")}
+        environment = {**os.environ, "LD_PRELOAD": key_log, "KEY_LOG": str(folder / "keys"), "PCCL_RECORDS": "tls"}
         for _ in range(2):  # either peer may dial
             listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
             reserved = stack.enter_context(socket.socket())

@@ -34,6 +34,7 @@ VARIABLES = dict(
     PCCL_MASTER_FILE=Variable("", "A file with the join string, read if `PCCL_MASTER` is empty.", "token_file"),
     PCCL_PRINT_JOIN_STRING=Variable("0", "1: a master and `pccl-run --host` print the join string to a log or a pipe too."),
     PCCL_INSECURE=Variable("0", "1 at the master and every peer: plain TCP without protection.", "insecure"),
+    PCCL_RECORDS=Variable("`auto`", "`tls`: this peer's links use TLS records, which are slower than AEGIS records."),
     PCCL_INTERFACE=Variable("all", "The network interface for connections between peers. Of a list, the first that is up."),
     PCCL_ADVERTISE_ADDRESS=Variable("", "The `host` or `host:port` that other peers try first.", "advertise_address"),
     PCCL_SITE=Variable("measured", "The name of this peer's site.", "site"),

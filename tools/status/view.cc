@@ -80,6 +80,17 @@ void add_ways(std::vector<Line> &lines, const json &status, std::size_t width) {
     add_wrapped(lines, text, width, Tone::dim);
 }
 
+/// The number of links with each kind of encryption.
+void add_records(std::vector<Line> &lines, const json &status, std::size_t width) {
+    std::map<std::string, std::size_t> links;
+    for (const json &link : status.at("links"))
+        ++links[link.value("records", "")];
+    if (links["aegis"] + links["tls"] == 0) return;
+    const std::string text =
+        "records of links: " + std::to_string(links["aegis"]) + " AEGIS, " + std::to_string(links["tls"]) + " TLS";
+    add_wrapped(lines, text, width, Tone::dim);
+}
+
 /// The answers about each training, and the part of each trainer. A large run shows only the `blamed` ones.
 void add_training(std::vector<Line> &lines, const json &status, const std::set<std::uint64_t> &blamed, std::size_t width,
                   bool all) {
@@ -223,6 +234,7 @@ std::vector<Line> lines_of(const json &status, std::size_t width, bool all) {
                     Tone::dim);
     }
     add_ways(lines, status, width);
+    add_records(lines, status, width);
     add_departures(lines, status, width, all);
     if (const std::string closed = status.value("closed", ""); !closed.empty())
         add_wrapped(lines, printable(closed), width, Tone::warning);

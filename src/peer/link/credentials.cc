@@ -130,7 +130,7 @@ Status Credentials::adopt(const wire::Certificates &certificates, const Secret &
     const tls::WallTime there{std::chrono::milliseconds(certificates.now_ms)};
     const auto now = [received, there] { return there + (monotonic_now() - received); };
     const tls::Identity identity{*requested_, {*own}};
-    auto lanes = Context::create(Kind::lane, &identity, Trust{{*authority}, std::nullopt, now});
+    auto lanes = Context::create(Kind::lane, &identity, Trust{{*authority}, std::nullopt, now}, security_.records);
     if (!lanes) return lanes.error();
     run_ = name.run;
     lanes_ = std::move(*lanes);

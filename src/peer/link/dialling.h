@@ -28,6 +28,8 @@ struct Route {
     /// This is a lower bound of the round-trip time to the other peer. It is needed because the kernel measures only the part of
     /// the path up to a relay.
     Duration round_trip{};
+    /// The ends agree on this in their handshake.
+    wire::Records records = wire::Records::plain;
 };
 
 /// Returns the number of lanes (TCP connections) for a link. `asked` is the number that its peers have configured, and is limited

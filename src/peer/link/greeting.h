@@ -9,6 +9,7 @@
 
 #include "net/stream.h"
 #include "tls/session.h"
+#include "wire/paths.h"
 
 namespace pccl::peer {
 
@@ -27,6 +28,11 @@ public:
     Stream &stream() { return stream_; }
     /// Null over plain TCP. Valid until stream() is destroyed.
     tls::Session *session() const { return session_; }
+    /// The records on which a successful handshake has agreed.
+    wire::Records records() const {
+        if (session_ == nullptr) return wire::Records::plain;
+        return session_->record_kind() == tls::RecordKind::aegis ? wire::Records::aegis : wire::Records::tls;
+    }
 
 private:
     void shake();

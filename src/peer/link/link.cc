@@ -137,7 +137,8 @@ void Link::judge_compression(Time now) {
 /// from a receiver that was stopped for a while.
 void Link::watch(Time now) {
     watched_ = now;
-    const bool forwarded = way() == wire::Way::relayed || (way() == wire::Way::direct && how_.search.forwarded);
+    const wire::Way way = route().way;
+    const bool forwarded = way == wire::Way::relayed || (way == wire::Way::direct && how_.search.forwarded);
     for (const auto &lane : lanes_)
         lane->watch(now, dead_after_, forwarded);
 }

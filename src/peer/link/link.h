@@ -88,7 +88,7 @@ public:
     std::uint32_t attempt() const { return hello_.attempt; }
     bool dials() const { return dials_; }
     bool up() const { return up_; }
-    wire::Way way() const { return local() ? wire::Way::memory : route_.way; }
+    Route route() const { return local() ? Route{wire::Way::memory, route_.address, {}, wire::Records::memory} : route_; }
     /// What its failure shows about the path.
     wire::PathFault fault() const { return fault_; }
     /// Mbit/s that calls have reached, if that is news.
@@ -100,7 +100,7 @@ public:
     Duration round_trip() const { return round_trip_; }
     /// True if it goes through shared memory.
     bool local() const { return !lanes_.empty() && lanes_.front()->local(); }
-    /// True if its bytes cannot be damaged unnoticed: they go through shared memory, or have the tags of TLS.
+    /// True if its bytes cannot be damaged unnoticed: they go through shared memory, or have the tags of records.
     bool guarded() const { return local() || (!lanes_.empty() && lanes_.front()->encrypted()); }
     std::uint64_t read_bytes() const;
     /// During FrameConsumer::receive(): the compressed form in which the frame arrived. Null if it arrived plain, and at any

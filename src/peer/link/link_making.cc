@@ -152,6 +152,7 @@ void Link::adopt(const std::shared_ptr<Lane> &lane, const std::optional<tls::Lin
         secret_ = secret;
         dials_ = false;
         route_.way = route.way;
+        route_.records = route.records;
         if (how_.search.both && !lane->local()) route_.address = route.address;
         came_up(*lane);
         owner_.on_link_up(*this);

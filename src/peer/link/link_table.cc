@@ -235,6 +235,7 @@ void LinkTable::greeted(Greeting &greeting, Duration round_trip, const std::stri
         else
             pending->proven = name->peer;
         pending->secret = session->link_secret();
+        pending->route.records = greeting.records();
     }
     if (!problem.empty()) {
         // A search can reach the wrong peer. The end that has refused the certificate reports it if it finds no other path.

@@ -14,6 +14,7 @@
 #include "peer/link/worker_choice.h"
 #include "peer/memory/pinned_memory.h"
 #include "tls/join_string.h"
+#include "tls/record_kind.h"
 
 namespace pccl::peer {
 
@@ -25,6 +26,8 @@ struct Security {
     std::string certificate_file, key_file, authority_file;
     Proxy proxy;            ///< for the master and relays, if the direct path fails
     std::string join_file;  ///< that has `join`, and is read again at each connection to the master
+    /// The best records that lanes offer and accept.
+    tls::RecordKind records = tls::RecordKind::aegis;
     friend bool operator==(const Security &, const Security &) = default;
 };
 

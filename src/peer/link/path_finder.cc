@@ -178,8 +178,10 @@ void PathFinder::greeted(Greeting &greeting, const Route &route, const std::stri
                                     ? route.round_trip
                                     : tune_connected(greeting.socket().native_handle(), congestion_control_);
     const auto secret = greeting.session() ? greeting.session()->link_secret() : std::optional<tls::LinkSecret>();
+    Route agreed = route;
+    agreed.records = greeting.records();
     callbacks_.found(
-        {Connection::over_tcp(std::move(greeting.socket()), std::move(greeting.stream()), round_trip), route, secret});
+        {Connection::over_tcp(std::move(greeting.socket()), std::move(greeting.stream()), round_trip), agreed, secret});
 }
 
 /// Handshakes that have begun continue, because the other end would log their end as a fault.

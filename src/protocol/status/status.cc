@@ -118,6 +118,7 @@ std::vector<LinkStatus> link_status(const RunSnapshot &run) {
         LinkStatus &status = all.emplace_back(LinkStatus{pair.first, pair.second, link.state == LinkBook::State::up, link.why,
                                                          link.round_trip_us, link.mbit_forth, link.mbit_back});
         status.way = link.way;
+        status.records = link.records;
         add_report(run, status, status.mbit_forth, pair.first, pair.second);
         add_report(run, status, status.mbit_back, pair.second, pair.first);
     };

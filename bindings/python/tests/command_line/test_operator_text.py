@@ -46,7 +46,8 @@ def test_join_string_is_no_name_of_a_journal(master, tmp_path):
 
 @pytest.mark.parametrize(
     "name",
-    ["MASTER_FILE", "ADVERTISE_ADDRESS", "IO_THREADS", "LOCAL_LINKS", "FIXED_ORDER", "INSECURE", "LOG_LEVEL", "LOG_FORMAT"],
+    ["MASTER_FILE", "ADVERTISE_ADDRESS", "IO_THREADS", "LOCAL_LINKS", "FIXED_ORDER", "INSECURE", "LOG_LEVEL", "LOG_FORMAT",
+     "RECORDS"],
 )
 def test_wrong_variable_is_named_without_its_secret(master, name):
     variables = {"PCCL_MASTER": "" if name == "MASTER_FILE" else master.join_string, f"PCCL_{name}": master.join_string}
