@@ -101,9 +101,9 @@ public:
         return {std::move(key), {std::move(certificate), authority.certificate()}};
     }
     /// For the lanes of a peer.
-    std::shared_ptr<const Context> lanes_of(std::uint64_t id) const {
+    std::shared_ptr<const Context> lanes_of(std::uint64_t id, RecordKind best = RecordKind::aegis) const {
         const Identity identity = peer(id);
-        return must(Context::create(Kind::lane, &identity, {{authority.certificate()}, std::nullopt}));
+        return must(Context::create(Kind::lane, &identity, {{authority.certificate()}, std::nullopt}, best));
     }
     std::shared_ptr<const Context> master_context() const {
         const Identity identity = master();
