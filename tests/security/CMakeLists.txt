@@ -27,3 +27,10 @@ gtest_discover_tests(security_tests
   DISCOVERY_MODE PRE_TEST
   PROPERTIES LABELS security TIMEOUT ${security_timeout} PROCESSORS 2
   ENVIRONMENT PCCL_LOCAL_LINKS=tcp)  # the attacks are on TCP
+
+# Links have AEGIS records above, so their attacks run once more with TLS records. Control connections have these in any case.
+gtest_discover_tests(security_tests
+  DISCOVERY_MODE PRE_TEST TEST_PREFIX tls_records. TEST_LIST with_tls_records
+  TEST_FILTER *.LinkIsMadeAgain/*:*BadTag.*:Capture.ContainsNoWeights:LinkIdentity.*:StrippedTls.PeersRefusePlainLinks:Relay.Forged*
+  PROPERTIES LABELS security TIMEOUT ${security_timeout} PROCESSORS 2
+  ENVIRONMENT PCCL_LOCAL_LINKS=tcp ENVIRONMENT_MODIFICATION PCCL_RECORDS=set:tls)

@@ -1,4 +1,4 @@
-"""Outside tools understand PCCL's connections: openssl s_client talks to the master, and tshark decrypts a link with TLS records."""
+"""Outside tools understand PCCL's connections: openssl s_client talks to the master, and tshark decrypts TLS records."""
 
 import argparse
 import contextlib

@@ -88,6 +88,7 @@ private:
             pending_.erase(0, size);
             ++records_;
             if (!deliver(record)) return false;
+            bytes_ += size;
         }
         return true;
     }
@@ -95,8 +96,8 @@ private:
     bool deliver(const std::string &record) {
         if (!held_.empty()) return send_all(to_, record + std::exchange(held_, ""));
         const bool right_way = proxy_.way_ != (direction_ == 0 ? Way::to_dialler : Way::to_target);
-        const bool may_tamper =
-            right_way && record[0] == kData && records_ >= kFirstTampered && record.size() >= proxy_.least_bytes_;
+        const bool may_tamper = right_way && record[0] == kData && records_ >= kFirstTampered &&
+                                record.size() >= proxy_.least_bytes_ && bytes_ >= proxy_.after_bytes_;
         const Tamper how = may_tamper ? proxy_.tamper_.exchange(Tamper::none) : Tamper::none;
         switch (how) {
         case Tamper::none: break;
@@ -119,6 +120,7 @@ private:
     const int direction_, from_, to_;
     std::optional<bool> uses_tls_;
     int records_ = 0;
+    std::size_t bytes_ = 0;
     std::string pending_;  ///< the beginning of a record
     std::string held_;     ///< a record that the next one overtakes
 };

@@ -36,9 +36,11 @@ public:
     std::string address() const { return "127.0.0.1:" + std::to_string(port_); }
 
     /// Applies to one record of data with at least that many bytes, of a connection that has exchanged records for a while.
-    void tamper(Tamper how, Way way = Way::either, std::size_t least_bytes = 0) {
+    /// `after_bytes`: the direction must have carried that many bytes before the record.
+    void tamper(Tamper how, Way way = Way::either, std::size_t least_bytes = 0, std::size_t after_bytes = 0) {
         way_ = way;
         least_bytes_ = least_bytes;
+        after_bytes_ = after_bytes;
         tamper_ = how;
     }
     /// From now on, answers the first bytes of each new connection in plain text, and does not pass on the target's answer.
@@ -69,6 +71,7 @@ private:
     std::atomic<Tamper> tamper_{Tamper::none};
     std::atomic<Way> way_{Way::either};
     std::atomic<std::size_t> least_bytes_{0};
+    std::atomic<std::size_t> after_bytes_{0};
     std::atomic<bool> strips_{false}, stops_{false};
     std::atomic<int> stripped_{0};
     std::mutex mutex_;
