@@ -134,7 +134,8 @@ endif()
 add_test(NAME layers COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/layers.py ${PROJECT_SOURCE_DIR})
 add_test(NAME layers.self_test COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/layers.py --self-test)
 add_test(NAME cuda.code_fits_the_toolkit COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/ports/cuda_code_test.py)
-set_tests_properties(cuda.code_fits_the_toolkit layers layers.self_test PROPERTIES LABELS unit TIMEOUT 60)
+add_test(NAME sodium.sources COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/ports/sodium_source_test.py)
+set_tests_properties(cuda.code_fits_the_toolkit sodium.sources layers layers.self_test PROPERTIES LABELS unit TIMEOUT 60)
 
 # Skipped without clang-format 14.
 add_test(NAME format.clang COMMAND Python3::Interpreter ${PROJECT_SOURCE_DIR}/tools/dev/format.py)
