@@ -3,11 +3,11 @@
 // Rules of ownership:
 //  1. The loop owns all state: links, operations, pools and the protocol. Only the loop calls the functions of this class.
 //  2. A job's `work` runs on a worker. From give() until `then` begins or await() returns, it owns exactly what the caller names:
-//     a lane's stream and frames, or the memory of one chunk. The loop does not touch those meanwhile.
+//     one direction of a lane, or the memory of one chunk. The loop does not touch those meanwhile.
 //  3. `work` waits for nothing. It makes non-blocking system calls and computes, on about one chunk. So await() is short.
 //  4. A job is never cancelled. Code that frees memory, closes a socket or ends an operation first awaits the jobs that use it.
 //  5. `then` runs on the loop, also after await(). Both functions are destroyed there, so they may hold buffers of a pool.
-//  6. A worker runs one job at a time, so jobs that share a stream go to one worker.
+//  6. A job can be given again once its `then` has begun.
 //
 // If `work` throws, the loop rethrows the exception and does not call `then`. Workers sleep when they have no job, block all
 // signals, and do not exist in the child of a fork.
@@ -16,7 +16,6 @@
 #include <condition_variable>
 #include <exception>
 #include <functional>
-#include <list>
 #include <memory>
 #include <mutex>
 #include <thread>
@@ -45,6 +44,10 @@ public:
         bool done = false;
         Duration took{};
         std::exception_ptr failure;
+
+        // Only Workers uses the last two fields.
+        std::shared_ptr<void> keep;
+        std::shared_ptr<Job> next_in_queue;
     };
     using JobPtr = std::shared_ptr<Job>;
     static constexpr std::size_t kNone = SIZE_MAX;
@@ -54,8 +57,12 @@ public:
     ~Workers() override { shutdown(); }
 
     /// Queues `job` for the worker with the index `worker`, and starts that thread if it is not running. If the system cannot
-    /// create the thread, the job's `work` runs on the calling thread.
-    void give(std::size_t worker, const JobPtr &job);
+    /// create the thread, the job's `work` runs on the calling thread. `keep` is held until `then` has returned, which saves
+    /// the allocation that a function needs to hold it.
+    void give(std::size_t worker, const JobPtr &job, std::shared_ptr<void> keep = {});
+    /// Returns the index of the worker with the fewest jobs among the first `count`. Among equals, it chooses `preferred`, which
+    /// may be kNone, and otherwise the lowest index, so that a light load keeps to a few threads and their caches.
+    std::size_t least_busy(std::size_t count, std::size_t preferred) const;
     /// Blocks until the job's `work` has finished. The event loop still calls the job's `then` later.
     void await(const Job &job);
     /// Returns true if `job` is not null and its `work` has not finished. Assertions use it to check that the event loop does not
@@ -73,18 +80,40 @@ public:
     static asio::execution_context::id id;
 
 private:
-    using Jobs = std::list<JobPtr>;
+    /// A queue that links the jobs themselves, and thus allocates nothing.
+    class Jobs {
+    public:
+        std::size_t size() const { return size_; }
+        void push_front(JobPtr job);
+        void push_back(JobPtr job);
+        /// Returns null if the queue is empty.
+        JobPtr pop_front();
+
+    private:
+        JobPtr first_;
+        Job *last_ = nullptr;
+        std::size_t size_ = 0;
+    };
+
     struct Worker {
-        Jobs waiting;
+        /// This mutex guards `waiting` and `ends`.
+        std::mutex mutex;
         std::condition_variable wake;
+        Jobs waiting;
+        bool ends = false;
+
+        // Only the event loop uses the remaining fields.
         std::thread thread;
+        /// Counts this worker's jobs whose `then` has not been called yet.
+        std::size_t undelivered = 0;
         /// Whether the system could not create this worker's thread. Its jobs then run on the event loop.
         bool failed = false;
     };
 
     void shutdown() override;
+    void deliver_one(Job &job);
     void serve(Worker &worker);
-    void carry_out(Jobs &one);
+    void carry_out(JobPtr job);
 
     asio::io_context &io_;
     std::vector<std::unique_ptr<Worker>> workers_;
@@ -93,13 +122,12 @@ private:
     std::size_t delivering_ = kNone;
     Time delivered_at_;
 
-    /// This mutex guards the fields below it, each Worker::waiting and each Job::done.
+    /// This mutex guards the fields below it, and Job::done of each job that was given.
     std::mutex mutex_;
     std::condition_variable finished_;
     Jobs done_;
     /// Whether a call of deliver() has been posted to the event loop and has not begun yet.
     bool announced_ = false;
-    bool ends_ = false;
 };
 
 }  // namespace pccl::peer
