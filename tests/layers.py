@@ -43,12 +43,13 @@ LARGEST_CLASSES = {
     ("src/protocol/master.h", "Master"): (42, 146),
     ("src/protocol/peer.h", "Peer"): (70, 139),
     ("src/peer/link/link.h", "Link"): (65, 91),
-    ("src/peer/link/lane.h", "Lane"): (66, 85),
     ("src/peer/runtime.h", "Runtime"): (51, 98),
     ("src/train/methods/adaptive/adaptive_method.h", "AdaptiveMethod"): (28, 96),
     ("src/train/run/run_membership.h", "RunMembership"): (39, 59),
     ("src/peer/ops/engine.h", "Engine"): (28, 61),
+    ("bindings/python/pccl/torch/_loop/_loop_state.py", "Loop"): (33, 53),
     ("src/train/schedule/adaptive_schedule.h", "AdaptiveSchedule"): (23, 63),
+    ("src/peer/transfer/message_transfer.h", "MessageTransfer"): (10, 75),
 }
 PURE = {"op", "wire", "topology", "collective", "protocol"}
 PUBLIC_EVERYWHERE = {"pccl/address.h", "pccl/status.h", "pccl/ports.h"}
@@ -333,7 +334,7 @@ def self_test():
         "bindings/python/pccl/a.py": "class A:\n    def f(self):\n" + "".join(f"        self.a{number} = 0\n" for number in range(99)),
         "src/base/large.h": "class A {\n" + "".join(f"    int f{number}() const {{ return a{number}; }}\n    int a{number} = g(1, 2);\n" for number in range(50)) + "};\n",
         "src/peer/ops/engine.h": "class Engine {\n" + "".join(f"    int a{number};\n" for number in range(30)) + "};\n",
-        "src/peer/link/lane.h": "class Lane {\n    int a;\n};\n",
+        "src/peer/link/link.h": "class Link {\n    int a;\n};\n",
         "src/peer/runtime.h": "class Renamed {};\n",
         f"{TORCH}/_frameworks/a.py": "self._loop.stop_cause, other = 1, 2\n",
         f"{TORCH}/_frameworks/b.py": "setattr(trainer, 'log', own)\n",

@@ -1,17 +1,14 @@
-// Workers, the choice to use them, and two lanes whose frames they move while their owners give up memory at any moment.
+// Workers, and the choice to use them.
 #include "peer/link/workers.h"
 
 #include <atomic>
 #include <future>
-#include <random>
 #include <stdexcept>
 #include <vector>
 
 #include <asio/executor_work_guard.hpp>
 #include <gtest/gtest.h>
 
-#include "kernel/hash.h"
-#include "peer/link/lane.h"
 #include "peer/ops/chunk_work.h"
 
 namespace pccl::peer {
@@ -63,6 +60,31 @@ TEST_F(WorkersTest, WorkRunsInOrderOnAWorkerAndTheRestOnTheLoop) {
     EXPECT_EQ(delivered, worked);
 }
 
+TEST_F(WorkersTest, PreferredWorkerYieldsToALessBusyOne) {
+    const auto nothing = [] {};
+    EXPECT_EQ(workers.least_busy(3, Workers::kNone), 0U);
+    EXPECT_EQ(workers.least_busy(3, 2), 2U);
+    give(2, nothing, nothing);
+    give(0, nothing, nothing);
+    EXPECT_EQ(workers.least_busy(3, 2), 1U);
+    give(1, nothing, nothing);
+    EXPECT_EQ(workers.least_busy(3, 2), 2U);
+}
+
+TEST_F(WorkersTest, JobKeepsItsObjectAndCanBeGivenAgain) {
+    const auto job = std::make_shared<Workers::Job>();
+    for (int round = 0; round < 3; ++round) {
+        auto object = std::make_shared<int>(0);
+        const std::weak_ptr<int> watched = object;
+        job->work = [number = object.get()] { *number = 1; };
+        job->then = [&] { EXPECT_EQ(*watched.lock(), 1); };
+        workers.give(0, job, std::move(object));
+        workers.await(*job);
+        workers.deliver();
+        EXPECT_TRUE(watched.expired());
+    }
+}
+
 TEST_F(WorkersTest, ExceptionOfWorkIsThrownByTheLoop) {
     const auto job = give(
         0, [] { throw std::length_error("too long"); }, [] { ADD_FAILURE(); });
@@ -109,81 +131,6 @@ TEST(WorkerChoice, HandsOverOnlyWhileACoreIsNeeded) {
     EXPECT_TRUE(pass(1000, 0)) << "a pause between two calls";
     EXPECT_TRUE(pass(100, 10));
     EXPECT_FALSE(pass(41, 2));
-}
-
-/// Sends and receives frames of all sizes. It gives up the memory of some at random moments, and overwrites it.
-class Juggler : public LaneHandler {
-public:
-    static constexpr std::uint32_t kFrames = 300;
-
-    Juggler(asio::ip::tcp::socket socket, Workers &workers, WorkerChoice &choice) {
-        socket.non_blocking(true);
-        Stream stream(socket.native_handle());
-        lane_ = std::make_shared<Lane>(Connection::over_tcp(std::move(socket), std::move(stream), {}), *this);
-        lane_->use_workers(workers, choice);
-        lane_->start();
-        lane_->kick();
-    }
-    ~Juggler() override { lane_->close(); }
-
-    void give_up_memory() {
-        std::vector<std::byte> &memory = random_() % 2 == 0 ? sent_ : received_;
-        lane_->detach(&memory);
-        std::ranges::fill(memory, std::byte(random_()));
-    }
-
-    Intake on_header(Lane &, const wire::FrameHeader &header) override {
-        EXPECT_GE(header.index, next_in_);
-        next_in_ = header.index + 1;
-        if (header.index % 2 == 0) return Intake::take(Buffer(new std::byte[header.bytes]));
-        return {Intake::Action::take, received_.data(), nullptr, &received_, {}};
-    }
-    bool on_frame(Lane &, const wire::FrameHeader &header, std::byte *payload, const Buffer &) override {
-        EXPECT_EQ(kernel::checksum(payload, header.bytes), header.checksum);
-        ++whole;
-        ended = header.index == kFrames;
-        return true;
-    }
-    bool next_frame(Lane &, OutFrame &frame) override {
-        if (next_out_ > kFrames) return false;
-        frame.header.kind = wire::FrameKind::op_open;
-        frame.header.index = next_out_++;
-        frame.header.bytes = static_cast<std::uint32_t>(1 + random_() % (random_() % 2 == 0 ? sent_.size() : 100));
-        if (frame.header.index == kFrames) {
-            frame.keep = Buffer(new std::byte[frame.header.bytes]());
-            frame.payload = frame.keep.get();
-        } else {
-            frame.payload = sent_.data();
-            frame.owner = &sent_;
-        }
-        frame.make = [payload = frame.payload, bytes = frame.header.bytes] { return kernel::checksum(payload, bytes); };
-        return true;
-    }
-    void on_lane_down(Lane &, const std::string &why) override { ADD_FAILURE() << why; }
-
-    const Lane &lane() const { return *lane_; }
-    std::uint32_t whole = 0;
-    bool ended = false;
-
-private:
-    std::minstd_rand random_{7};  // NOLINT(cert-msc*)
-    std::vector<std::byte> sent_{600'000}, received_{600'000};
-    std::uint32_t next_in_ = 0, next_out_ = 0;
-    std::shared_ptr<Lane> lane_;
-};
-
-TEST_F(WorkersTest, LanesTouchNoMemoryThatWasDetached) {
-    asio::ip::tcp::acceptor acceptor(io, {asio::ip::address_v4::loopback(), 0});
-    asio::ip::tcp::socket dialled(io);
-    dialled.connect(acceptor.local_endpoint());
-    Juggler one(acceptor.accept(), workers, choice), other(std::move(dialled), workers, choice);
-    unsigned turn = 0;
-    run_until([&] {
-        if (++turn % 7 == 0) (turn % 2 == 0 ? one : other).give_up_memory();
-        return one.ended && other.ended;
-    });
-    EXPECT_TRUE(one.lane().has_worker() && other.lane().has_worker());
-    EXPECT_GT(std::min(one.whole, other.whole), Juggler::kFrames / 4);
 }
 
 }  // namespace

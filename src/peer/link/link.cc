@@ -178,7 +178,7 @@ wire::LinkProgress Link::progress() {
         sum.receiver_limited_us += us(health->receiver_limited);
         sum.buffer_limited_us += us(health->buffer_limited);
         sum.bytes_per_s += health->bytes_per_s;
-        if (lane->is_local()) continue;
+        if (lane->measures_itself()) continue;
         delivered += health->delivered;
         busy.push_back(health->busy);
     }

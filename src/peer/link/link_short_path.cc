@@ -93,7 +93,7 @@ void Link::kick_on_short_path() {
     if (!producers_.has_large()) {
         Lane &first = *lanes_.front();
         first.kick();
-        if (closed_ || !(first.backlogged() || first.has_job())) return;
+        if (closed_ || !first.is_busy_sending()) return;
     }
     const std::size_t lanes = sending_lanes();
     for (bool more = true; std::exchange(more, false);) {
