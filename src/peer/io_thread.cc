@@ -87,6 +87,7 @@ IoThread::~IoThread() {
 
 void IoThread::post(std::function<void()> task) {
     asio::post(io_, [this, task = std::move(task)] {
+        forget_earlier_jobs();
         task();
         // The timer's handler waits behind all tasks that callers have posted, and heartbeats must not.
         if (monotonic_now() - ticked_ > 2 * kTick) tick();

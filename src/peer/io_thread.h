@@ -98,6 +98,10 @@ private:
     void tick();
     void recover(const char *what);
     bool idle() const;
+    /// Precedes the start of a call. If the earlier calls have ended, their jobs must not keep this one from spinning.
+    void forget_earlier_jobs() {
+        if (workers_.jobs_since_rest() != 0 && idle()) workers_.rest();
+    }
     template <class Work> void guarded(Work &&work) {
         try {
             work();
@@ -129,6 +133,7 @@ template <class Start, class Ended> bool IoThread::run_here(Stay stay, Start &&s
     if (!turn) return false;
     const NotCancelled not_cancelled;
     const FloatMode mode;
+    forget_earlier_jobs();
     guarded(start);
     Time now = monotonic_now();
     Time end = now + kLongestTurn;
@@ -162,6 +167,7 @@ template <class Start> bool IoThread::start_here(Start &&start) {
     const NotCancelled not_cancelled;
     const FloatMode mode;
     const bool others = !idle();
+    forget_earlier_jobs();
     guarded(start);
     turn_.give_back(std::move(turn), others);
     turn_.look_soon();

@@ -61,6 +61,31 @@ TEST(IoThread, TicksBetweenTasksThatWait) {
     EXPECT_LT(ticks_before[1], ticks_before[2]);
 }
 
+TEST(IoThread, JobsOfEndedCallsDoNotStopTheSpinning) {
+    IoThread thread;
+    CountingUser user;
+    user.is_idle = false;
+    thread.add(user);
+    Workers &workers = Workers::of(thread.loop());
+    thread.post([&] {
+        const auto job = std::make_shared<Workers::Job>();
+        job->work = [] {};
+        job->then = [] {};
+        workers.give(0, job);
+        workers.await(*job);
+        workers.deliver();
+    });
+    thread.post([&] {
+        EXPECT_EQ(workers.jobs_since_rest(), 1U) << "the call is still in progress";
+        user.is_idle = true;
+    });
+    thread.post([&] {
+        EXPECT_EQ(workers.jobs_since_rest(), 0U);
+        EXPECT_FALSE(workers.active());
+    });
+    thread.remove(user);
+}
+
 TEST(IoThread, IsSharedUpToTheLimitOfThreads) {
     const auto first = IoThread::get(2), second = IoThread::get(2);
     EXPECT_NE(first, second);

@@ -57,6 +57,7 @@ void Workers::give(std::size_t worker, const JobPtr &job, std::shared_ptr<void> 
     job->worker = worker;
     job->done = false;
     job->keep = std::move(keep);
+    ++jobs_since_rest_;
     ++undelivered_;
     ++to.undelivered;
     if (to.failed) return carry_out(job);
@@ -104,7 +105,7 @@ void Workers::deliver_one(Job &job) {
 
 bool Workers::active() const {
     constexpr Duration kLately = std::chrono::milliseconds(2);
-    return !workers_.empty() && (undelivered_ != 0 || monotonic_now() - delivered_at_ < kLately);
+    return undelivered_ != 0 || (jobs_since_rest_ != 0 && monotonic_now() - delivered_at_ < kLately);
 }
 
 void Workers::serve(Worker &worker) {

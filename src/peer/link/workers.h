@@ -74,8 +74,13 @@ public:
 
     /// Returns the index of the worker that did the job whose `then` is running now, or kNone outside of a `then`.
     std::size_t delivering() const { return delivering_; }
-    /// Returns true if workers have jobs, or had some within the last 2 ms. The event loop must then leave the CPU cores to them.
+    /// Returns true if workers have jobs, or had some within the last 2 ms and since rest(). The event loop must then leave the
+    /// CPU cores to them.
     bool active() const;
+    /// Notes that the calls for which the workers have worked are over, so that no further jobs will follow from them.
+    void rest() { jobs_since_rest_ = 0; }
+    /// Returns the number of jobs that were given since the last rest().
+    std::size_t jobs_since_rest() const { return jobs_since_rest_; }
 
     static asio::execution_context::id id;
 
@@ -119,6 +124,7 @@ private:
     std::vector<std::unique_ptr<Worker>> workers_;
     /// Counts the jobs that were passed to give() and whose `then` has not been called yet.
     std::size_t undelivered_ = 0;
+    std::size_t jobs_since_rest_ = 0;
     std::size_t delivering_ = kNone;
     Time delivered_at_;
 
