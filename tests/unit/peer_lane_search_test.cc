@@ -39,6 +39,21 @@ TEST(LaneSearch, FillsTheCardAtOnceAndThenDropsSpareLanes) {
     EXPECT_GT(path.run(1000)[8], 980);
 }
 
+TEST(LaneSearch, LanesForWorkersDoNotCountForThePath) {
+    LimitedPath path{.supply = 3};
+    path.run(100);
+    EXPECT_EQ(path.search.lanes_for_path(), 4U);
+    path.search.use_at_least(7);
+    path.search.use_at_least(15);
+    path.run(100);
+    EXPECT_EQ(path.search.lanes(), 15U);
+    EXPECT_EQ(path.search.lanes_for_path(), 4U);
+    path.card = 32;
+    path.supply = 1000;
+    path.run(100);
+    EXPECT_EQ(path.search.lanes_for_path(), 32U);
+}
+
 TEST(LaneSearch, KeepsOneLaneWhereMoreGainNothing) {
     LimitedPath path{.card = 1, .noise = 0.08};
     EXPECT_GT(path.run(1000)[1], 985);

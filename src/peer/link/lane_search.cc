@@ -31,9 +31,11 @@ void LaneSearch::Pause::begin_longer(int shortest) {
 
 void LaneSearch::use_at_least(std::size_t lanes) {
     if (lanes <= least_lanes_) return;
+    const std::size_t found = exceeds_least() ? kept_lanes_ : lanes_before_least_;
     // The rate and the failed trials so far describe fewer lanes.
     if (lanes > kept_lanes_) *this = {};
     least_lanes_ = lanes;
+    lanes_before_least_ = std::min(found, lanes);
     kept_lanes_ = std::max(kept_lanes_, lanes);
     lanes_ = std::max(lanes_, lanes);
 }

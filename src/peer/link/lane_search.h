@@ -27,6 +27,10 @@ public:
     /// Returns the number of lanes that the link should send over now.
     std::size_t lanes() const { return lanes_; }
 
+    /// Returns the number of lanes that the path is known to need. It is lanes() without those that only use_at_least() has
+    /// added.
+    std::size_t lanes_for_path() const { return exceeds_least() ? lanes_ : lanes_before_least_; }
+
     /// Makes the search continue from at least this many lanes, which the link uses for another reason. No trial has fewer.
     void use_at_least(std::size_t lanes);
 
@@ -57,6 +61,7 @@ private:
         int measurements = 0;
     };
 
+    bool exceeds_least() const { return least_lanes_ == 1 || kept_lanes_ > least_lanes_; }
     void confirm(double rate);
     void begin_trial(bool has_backlog, std::size_t most);
     void end_trial(LaneMeasurement measured);
@@ -64,6 +69,8 @@ private:
     State state_ = State::steady;
     std::size_t lanes_ = 1;
     std::size_t least_lanes_ = 1;
+    /// The search had found this number of lanes when use_at_least() last raised `least_lanes_`.
+    std::size_t lanes_before_least_ = 1;
     /// The link uses this number of lanes outside of trials, and returns to it when a trial fails.
     std::size_t kept_lanes_ = 1;
     /// Trials are compared with this rate, the best recent one with `kept_lanes_` lanes, in bytes per second.

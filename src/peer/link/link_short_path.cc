@@ -3,6 +3,7 @@
 // Each end decides over how many lanes it sends, because a ring loads only one direction. Only the end that has dialled the first
 // lane can dial more, so the other end asks it to. A lane that is no longer needed stays open, and carries nothing.
 #include <algorithm>
+#include <span>
 
 #include "base/log.h"
 #include "peer/link/link.h"
@@ -29,8 +30,8 @@ std::size_t Link::sending_lanes() const {
     return std::min(lanes_.size(), std::max({lane_search_.lanes(), lanes_for_workers_, others_workers_}));
 }
 
-/// A lane has one worker, so a link that the processor limits needs more lanes than its path does. The search cannot find those:
-/// the kernel does not count the time in which a worker encrypts as time with bytes to send.
+/// A direction of a lane has one worker at a time, so a link that the processor limits needs more lanes than its path does. The
+/// search cannot find those: the kernel does not count the time in which a worker encrypts as time with bytes to send.
 void Link::add_lanes_for_workers() {
     if (lanes_for_workers_ >= choice_.workers() || !may_add_lanes()) return;
     if (std::ranges::none_of(lanes_, [](const auto &lane) { return lane->has_worker(); })) return;
@@ -89,6 +90,9 @@ void Link::search_lanes(std::size_t most) {
 
 /// Small calls stay on the first lane, which the other end reads without its event loop (near_lanes.h). Beside a large call,
 /// all frames take the lanes in turn, because one lane could otherwise take all the frames that a ring has in flight.
+///
+/// Brief calls take turns only on the lanes that the path needs. The lanes that were added for workers would cost them more
+/// system calls and cold buffers, so they get a frame only when all earlier lanes are full.
 void Link::kick_on_short_path() {
     if (!producers_.has_large()) {
         Lane &first = *lanes_.front();
@@ -96,11 +100,16 @@ void Link::kick_on_short_path() {
         if (closed_ || !first.is_busy_sending()) return;
     }
     const std::size_t lanes = sending_lanes();
+    const bool is_brief = producers_.are_all_brief() && may_add_lanes();
+    const std::size_t in_turn = is_brief ? std::min(lanes, lane_search_.lanes_for_path()) : lanes;
     for (bool more = true; std::exchange(more, false);) {
         const std::size_t first = next_lane_;
-        for (std::size_t i = 0; i < lanes && !closed_; ++i)
-            more = lanes_[(first + i) % lanes]->kick_one_frame() || more;
+        for (std::size_t i = 0; i < in_turn && !closed_; ++i)
+            more = lanes_[(first + i) % in_turn]->kick_one_frame() || more;
     }
+    const auto is_busy = [](const auto &lane) { return lane->is_busy_sending(); };
+    for (std::size_t i = in_turn; i < lanes && !closed_ && std::ranges::all_of(std::span(lanes_).first(i), is_busy); ++i)
+        lanes_[i]->kick();
 }
 
 void Link::took_on_short_path(Lane &lane, const OutFrame &frame) {

@@ -33,6 +33,7 @@ public:
     /// Returns the number of links, counted over all members, on which this operation sends through this site's uplink at once.
     virtual std::size_t links_on_uplink() const { return 1; }
     /// Returns true if the operation has too few bytes to be worth handing to worker threads (see WorkerChoice::kLargeCall).
+    /// The result must not change.
     virtual bool brief() const { return false; }
     /// Returns true if the operation is so small that the overhead per frame dominates, and one TCP connection is enough. The
     /// result must not change.
@@ -64,6 +65,8 @@ public:
     }
 
     bool has_large() const { return small_ < places_.size(); }
+    /// Returns true if no producer may use worker threads.
+    bool are_all_brief() const { return brief_ == places_.size(); }
     bool spreads() const { return !spreading_.empty(); }
     std::uint64_t bytes_left(const Link &link) const {
         std::uint64_t bytes = 0;
@@ -76,15 +79,17 @@ public:
         if (places_.contains(producer)) return;
         const std::size_t links = producer->links_on_uplink();
         const bool is_small = producer->is_small();
+        const bool is_brief = is_small || producer->brief();
         if (spare_place_) {
             spare_.front() = spare_place_.key() = producer;
-            spare_place_.mapped() = {spare_.begin(), links, is_small};
+            spare_place_.mapped() = {spare_.begin(), links, is_small, is_brief};
             awake_.splice(awake_.end(), spare_);
             places_.insert(std::exchange(spare_place_, {}));
         } else {
-            places_[producer] = {awake_.insert(awake_.end(), producer), links, is_small};
+            places_[producer] = {awake_.insert(awake_.end(), producer), links, is_small, is_brief};
         }
         small_ += is_small;
+        brief_ += is_brief;
         if (links > 1) ++sharing_[links];
         if (producer->spreads()) spreading_.insert(producer);
     }
@@ -98,6 +103,7 @@ public:
         spare_.splice(spare_.end(), place.dozes ? dozing_ : awake_, place.at);
         spare_place_ = std::move(entry);
         small_ -= place.is_small;
+        brief_ -= place.is_brief;
         if (place.links > 1) --sharing_[place.links];
         while (places_.size() <= kAlwaysAsked && !dozing_.empty())
             wake(dozing_.front());
@@ -128,6 +134,7 @@ private:
         std::list<Producer *>::iterator at;
         std::size_t links = 1;
         bool is_small = false;
+        bool is_brief = false;
         bool dozes = false;
     };
 
@@ -144,6 +151,8 @@ private:
     std::list<Producer *> dozing_;
     /// Counts the producers for which Producer::is_small() is true.
     std::size_t small_ = 0;
+    /// Counts the producers that are small, or for which Producer::brief() is true.
+    std::size_t brief_ = 0;
     /// Holds the producers for which Producer::spreads() is true.
     std::set<const Producer *> spreading_;
     std::unordered_map<Producer *, Place> places_;
