@@ -274,7 +274,9 @@ StreamSecurity::Sealed Session::seal(std::span<const iovec> from, std::span<std:
     const bool written = keyed && SSL_write_ex(ssl_.get(), plain.data(), plain.size(), &taken) == 1;
     const std::size_t made = out.size() - std::exchange(wire_, {}).out.size();
     if (written) return {taken, made};
-    why_ = "the encryption failed: " + openssl_error();
+    // OpenSSL also refuses to write after a bad record has arrived, which then stays the reason.
+    const std::string error = openssl_error();
+    if (why_.empty()) why_ = "the encryption failed: " + error;
     return {};
 }
 

@@ -340,6 +340,14 @@ TEST_P(TlsRecords, FailIfOneIsRepeated) {
     expect_failure({records[0], records[1], records[1]}, 2);
 }
 
+TEST_P(TlsRecords, KeepTheReasonWhenALaterWriteFails) {
+    expect_failure({three()[1]}, 0);
+    std::vector<std::byte> record(StreamSecurity::kMaxRecord);
+    const iovec part = part_of(data);
+    (void)there->seal({&part, 1}, record);
+    EXPECT_THAT(there->why(), HasSubstr(kBadRecord));
+}
+
 TEST_P(TlsRecords, FailIfOneIsLost) {
     const auto records = three();
     expect_failure({records[0], records[2]}, 1);
