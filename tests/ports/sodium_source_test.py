@@ -51,6 +51,8 @@ class SodiumSource(unittest.TestCase):
         entries = subprocess.run(["readelf", "--dynamic", self.copy], capture_output=True, text=True, check=True).stdout
         self.assertIn("(SYMBOLIC)", entries)
         self.assertNotIn("(SONAME)", entries)
+        self.configure()
+        self.assertIn("PCCL_SODIUM_SOURCE:INTERNAL=archive", (self.folder / "build/CMakeCache.txt").read_text())
         self.configure("-DPCCL_SODIUM=OFF")
         self.assertFalse(self.copy.exists())
 
