@@ -24,10 +24,11 @@ public:
     void make_link(const CallingPeer &other, bool dials) {
         wire::OpenLink how;
         how.other = other.links.self();
-        how.attempt = 1;
+        how.attempt = ++attempts_;
         how.dial = dials;
         how.address = {*parse_ip("127.0.0.1"), other.links.port()};
         how.token = Secret{2};
+        link = nullptr;
         links.make(how);
     }
 
@@ -102,6 +103,7 @@ private:
 
     const Options options_ = options_with_workers();
     Call call_;
+    std::uint32_t attempts_ = 0;
 
 public:
     LinkTable links;
@@ -113,11 +115,13 @@ public:
 class BriefCall : public testing::Test {
 protected:
     void SetUp() override {
-        there.make_link(here, false);
-        here.make_link(there, true);
-        run_until([&] { return here.link && there.link; });
-        if (HasFailure()) return;
-        if (std::max(here.link->round_trip(), there.link->round_trip()) >= kLongPath) GTEST_SKIP() << "loopback is too slow";
+        // A busy machine can delay the handshake so much that loopback looks like a long path.
+        do {
+            there.make_link(here, false);
+            here.make_link(there, true);
+            run_until([&] { return here.link && there.link; });
+            if (HasFailure()) return;
+        } while (std::max(here.link->round_trip(), there.link->round_trip()) >= kLongPath);
         begin_calls(false);
         exchange(1);
         here.links.tick(monotonic_now(), std::nullopt);
