@@ -66,8 +66,7 @@ pccl_compile_together(pccl_protocol "protocol/master*.cc protocol/recovery.cc pr
 pccl_compile_together(pccl_net net/lookup.cc)
 pccl_compile_together(pccl_tls "tls/context.cc tls/keys.cc tls/names.cc")
 pccl_compile_together(pccl_master master/tokens.cc)
-pccl_compile_together(pccl_peer "peer/link/*.cc peer/relay/*.cc" peer/ops/*.cc peer/ops/one_hop_device.cc
-                      peer/ops/ring_device.cc)
+pccl_compile_together(pccl_peer "peer/link/*.cc peer/relay/*.cc" peer/ops/*.cc)
 pccl_compile_together(pccl_api "api/comm_api.cc api/reduce_call.cc api/shard_api.cc api/sparse_api.cc")
 pccl_compile_together(pccl_train "train/methods/outer/outer_*.cc train/methods/outer/fragment_sync.cc train/methods/fixed/*.cc train/methods/adaptive/*.cc train/schedule/*.cc train/*/outer_rule.cc train/state/outer_state.cc train/state/memory.cc"
                       "train/core/*.cc train/trainer/*.cc" train/settings/method_table.cc)

@@ -191,8 +191,8 @@ std::uint64_t Checksum::finish(const void *data, std::size_t bytes) {
 std::uint64_t checksum(const void *data, std::size_t bytes) { return Checksum().finish(data, bytes); }
 
 std::uint64_t sampled_checksum(const void *data, std::size_t bytes) {
-    constexpr std::size_t kLine = 64, kLines = 32, kLeastBytes = 16 << 10;
-    if (bytes < kLeastBytes) return checksum(data, bytes);
+    constexpr std::size_t kLine = 64, kLines = 32;
+    if (bytes < kLeastSampledBytes) return checksum(data, bytes);
     std::byte sample[kLines][kLine];
     for (std::size_t i = 0; i < kLines; ++i)
         std::memcpy(sample[i], static_cast<const std::byte *>(data) + (bytes / kLine - 1) * i / (kLines - 1) * kLine, kLine);

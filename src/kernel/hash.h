@@ -17,6 +17,7 @@ std::uint64_t checksum(const void *data, std::size_t bytes);
 /// A checksum of 32 cache lines that are spread over the data, for data that no wire can damage. It notices a program that
 /// overwrites a buffer, and misses most changes of single elements. Data of less than 16 KiB get checksum().
 std::uint64_t sampled_checksum(const void *data, std::size_t bytes);
+inline constexpr std::size_t kLeastSampledBytes = std::size_t{16} << 10;
 /// The upper half of every sampled checksum, and of one in 2^32 others.
 inline constexpr std::uint64_t kSampledMark = 0x53414d50;  // "SAMP"
 constexpr bool looks_sampled(std::uint64_t checksum) { return checksum >> 32 == kSampledMark; }

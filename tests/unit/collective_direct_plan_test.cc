@@ -1,23 +1,28 @@
 // The arithmetic of the direct exchange: every element is in exactly one piece, and there are as many pieces as connections
 // can carry at the same time.
-#include "collective/direct_plan.h"
+#include "collective/routes.h"
 
 #include <gtest/gtest.h>
 
 namespace pccl::collective {
 namespace {
 
+std::vector<Routes::Chunk> pieces(std::size_t count, op::Type type, bool long_path) {
+    op::OperationSpec spec;
+    spec.count = count;
+    spec.type = type;
+    return direct_routes(spec, 3, 0, long_path).chunks;
+}
+
 TEST(DirectPlan, PiecesCoverEveryElementOnce) {
     for (const bool long_path : {false, true})
-        for (const std::size_t bytes : {1, 2, 4, 8})
+        for (const op::Type type : {op::Type::u8, op::Type::f16, op::Type::f32, op::Type::f64})
             for (const std::size_t count : {1, 511, 4096, 4097, 10007, 131072}) {
-                const DirectPlan plan(count, bytes, long_path);
                 std::size_t next = 0;
-                for (std::size_t i = 0; i < plan.pieces(); ++i) {
-                    const Span piece = plan.piece(i);
+                for (const auto &[piece, route] : pieces(count, type, long_path)) {
                     ASSERT_EQ(piece.begin, next);
                     ASSERT_GT(piece.count, 0u);
-                    ASSERT_LE(piece.count, plan.max_piece_elements());
+                    ASSERT_LE(piece.count, long_path ? (64u << 10) / op::size_of(type) : count);
                     next += piece.count;
                 }
                 ASSERT_EQ(next, count);
@@ -25,13 +30,13 @@ TEST(DirectPlan, PiecesCoverEveryElementOnce) {
 }
 
 TEST(DirectPlan, ContributionIsSplitOverLongPathsOnly) {
-    EXPECT_EQ(DirectPlan(262144, 4, false).pieces(), 1u);
-    EXPECT_EQ(DirectPlan(1024, 4, true).pieces(), 1u) << "a few packets";
-    EXPECT_EQ(DirectPlan(1025, 4, true).pieces(), 2u);
-    EXPECT_EQ(DirectPlan(8192, 4, true).pieces(), 8u);
-    EXPECT_EQ(DirectPlan(65536, 4, true).pieces(), 16u);
-    EXPECT_EQ(DirectPlan(262144, 4, true).pieces(), 16u);
-    EXPECT_EQ(DirectPlan(524288, 4, true).pieces(), 32u) << "no piece is larger than a chunk of a ring there";
+    EXPECT_EQ(pieces(262144, op::Type::f32, false).size(), 1u);
+    EXPECT_EQ(pieces(1024, op::Type::f32, true).size(), 1u) << "a few packets";
+    EXPECT_EQ(pieces(1025, op::Type::f32, true).size(), 2u);
+    EXPECT_EQ(pieces(8192, op::Type::f32, true).size(), 8u);
+    EXPECT_EQ(pieces(65536, op::Type::f32, true).size(), 16u);
+    EXPECT_EQ(pieces(262144, op::Type::f32, true).size(), 16u);
+    EXPECT_EQ(pieces(524288, op::Type::f32, true).size(), 32u) << "no piece is larger than a chunk of a ring there";
 }
 
 }  // namespace

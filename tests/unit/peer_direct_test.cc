@@ -1,5 +1,5 @@
 // One member of a direct exchange: the frames that it rejects, and the result of the others.
-#include "peer/ops/direct_op.h"
+#include "peer/ops/routed_op.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
@@ -19,22 +19,24 @@ class DirectMember : public testing::Test, protected OneMember {
 protected:
     static constexpr std::size_t kCount = 10000;
     const std::vector<PeerId> ring{PeerId{10}, PeerId{11}, PeerId{12}};
-    const collective::DirectPlan plan{kCount, 4, true};
+    std::vector<collective::Routes::Chunk> pieces;
     std::vector<float> send = std::vector<float>(kCount, 1.0F), recv = std::vector<float>(kCount, 0.0F);
 
     void SetUp() override {
-        ASSERT_GT(plan.pieces(), 2u);
         describe(op::Collective::all_reduce, kCount);
         request.set_buffers(send.data(), recv.data());
-        op = std::make_unique<DirectOp>(OpId{}, request, 7, ring, 1, plan, pool);
+        const collective::Routes routes = collective::direct_routes(request.spec, 3, 1, true);
+        pieces = routes.chunks;
+        ASSERT_GT(pieces.size(), 2u);
+        follow(ring, routes);
     }
 
     FrameHeader header(std::size_t from, std::size_t piece) const {
         FrameHeader header;
-        header.kind = FrameKind::direct_chunk;
-        header.index = static_cast<std::uint32_t>(from);
+        header.kind = FrameKind::reduce_chunk;
+        header.hop = static_cast<std::uint16_t>(from);
         header.aux = static_cast<std::uint32_t>(piece);
-        header.bytes = piece < plan.pieces() ? static_cast<std::uint32_t>(plan.piece(piece).count * 4) : 4;
+        header.bytes = piece < pieces.size() ? static_cast<std::uint32_t>(pieces[piece].span.count * 4) : 4;
         return header;
     }
     std::string reject_reason(const FrameHeader &header, std::size_t from) const {
@@ -46,15 +48,15 @@ protected:
         if (!early) return OneMember::deliver(ring[from], frame, value);
         const Buffer held(new std::byte[frame.bytes]);
         std::fill_n(reinterpret_cast<float *>(held.get()), frame.bytes / 4, value);
-        return op->receive(frame, held.get(), held);
+        return op->receive({frame, held.get(), held, nullptr});
     }
 };
 
 TEST_F(DirectMember, CombinesAllPiecesInAnyOrderOfArrival) {
-    for (std::size_t i = plan.pieces(); i-- > 0;) {
+    for (std::size_t i = pieces.size(); i-- > 0;) {
         EXPECT_EQ(deliver(2, i, 20, i % 2 == 0), Received::part);
         const bool last = i == 0;
-        EXPECT_THAT(recv, Each(0.0F));
+        EXPECT_EQ(recv[pieces[i].span.begin], 0.0F);
         EXPECT_EQ(deliver(0, i, 10), last ? Received::last : Received::part);
     }
     EXPECT_TRUE(op->finished());
@@ -64,13 +66,13 @@ TEST_F(DirectMember, CombinesAllPiecesInAnyOrderOfArrival) {
 TEST_F(DirectMember, RejectsInvalidPieces) {
     EXPECT_THAT(reject_reason(header(0, 0), 2), HasSubstr("another member's rank"));
     EXPECT_THAT(reject_reason(header(3, 0), 0), HasSubstr("another member's rank"));
-    EXPECT_THAT(reject_reason(header(0, plan.pieces()), 0), HasSubstr("does not exist"));
+    EXPECT_THAT(reject_reason(header(0, pieces.size()), 0), HasSubstr("does not exist"));
     FrameHeader shorter = header(0, 0);
     shorter.bytes -= 4;
     EXPECT_THAT(reject_reason(shorter, 0), HasSubstr("wrong length"));
     FrameHeader other = header(0, 0);
-    other.kind = FrameKind::reduce_chunk;
-    EXPECT_THAT(reject_reason(other, 0), HasSubstr("a chunk of a ring"));
+    other.kind = FrameKind::direct_chunk;
+    EXPECT_THAT(reject_reason(other, 0), HasSubstr("another algorithm"));
 }
 
 TEST_F(DirectMember, RejectsDuplicatePieces) {
@@ -78,14 +80,14 @@ TEST_F(DirectMember, RejectsDuplicatePieces) {
     EXPECT_THAT(reject_reason(header(0, 1), 0), HasSubstr("sent before"));
     EXPECT_EQ(reject_reason(header(0, 0), 0), "");
     EXPECT_EQ(reject_reason(header(2, 1), 2), "");
-    for (std::size_t i = 0; i < plan.pieces(); ++i) {
+    for (std::size_t i = 0; i < pieces.size(); ++i) {
         if (i != 1) deliver(0, i, 10);
     }
     EXPECT_THAT(reject_reason(header(0, 0), 0), HasSubstr("sent before"));
 }
 
 TEST_F(DirectMember, RejectsItsOwnContributionFromOthers) {
-    EXPECT_THAT(reject_reason(header(1, 0), 1), HasSubstr("sent before"));
+    EXPECT_THAT(reject_reason(header(1, 0), 1), HasSubstr("shares no chunk"));
 }
 
 }  // namespace

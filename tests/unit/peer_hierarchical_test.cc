@@ -1,6 +1,6 @@
 // All members of a hierarchical all-reduce in one thread, with frames that arrive in a random order: the results against float64,
 // for every layout of small groups. And the frames that a member rejects.
-#include "peer/ops/hierarchical_op.h"
+#include "peer/ops/routed_op.h"
 
 #include <cmath>
 #include <random>
@@ -69,8 +69,10 @@ public:
                 value = std::uniform_real_distribution<float>(-1, 2)(random_);
             requests_[rank].spec = spec;
             requests_[rank].set_buffers(inputs[rank].data(), results[rank].data());
-            members_.push_back(
-                std::make_unique<HierarchicalOp>(OpId{}, requests_[rank], 7, ring, rank, plan, pool_, links.table));
+            const auto routes =
+                std::make_shared<collective::Routes>(collective::hierarchical_routes(spec, plan, ring.size(), rank));
+            members_.push_back(std::make_unique<RoutedOp>(OpId{}, requests_[rank], 7, ring, routes, pool_, links.table));
+            members_[rank]->begin();
             for (std::size_t other = 0; other < sites.size(); ++other)
                 members_[rank]->posted_at(links_.at(rank, other));
         }
@@ -120,7 +122,7 @@ private:
         const Intake take = member.prepare_receive(frame.header);
         ASSERT_EQ(take.action, Intake::Action::take);
         std::memcpy(take.into, frame.payload, frame.header.bytes);
-        (void)member.receive(frame.header, take.into, take.keep);
+        (void)member.receive({frame.header, take.into, take.keep, nullptr});
         EXPECT_NE(member.reject_reason(PeerId{from + 1}, frame.header), nullptr) << "it arrives a second time";
     }
 
@@ -287,7 +289,7 @@ protected:
     void SetUp() override {
         describe(op::Collective::all_reduce, kCount);
         request.set_buffers(send.data(), recv.data());
-        op = std::make_unique<HierarchicalOp>(OpId{}, request, 7, ring, 1, plan, pool, links);
+        follow(ring, collective::hierarchical_routes(request.spec, plan, 6, 1));
     }
     FrameHeader frame(FrameKind kind, std::size_t from, std::size_t chunk) const {
         FrameHeader header;
@@ -315,15 +317,15 @@ TEST_F(HierarchicalMember, CombinesInputsAndSumsInAnyOrderOfArrival) {
 TEST_F(HierarchicalMember, RejectsInvalidChunks) {
     const auto reduce = FrameKind::reduce_chunk;
     EXPECT_EQ(reject_reason(frame(reduce, 0, 1)), "");
-    EXPECT_THAT(reject_reason(frame(reduce, 1, 1)), HasSubstr("another member's rank"));
-    EXPECT_THAT(reject_reason(frame(reduce, 6, 1)), HasSubstr("another member's rank"));
+    EXPECT_THAT(reject_reason(frame(reduce, 1, 1)), HasSubstr("shares no chunk"));
+    EXPECT_THAT(OneMember::reject_reason(ring[0], frame(reduce, 6, 1)), HasSubstr("another member's rank"));
     EXPECT_THAT(reject_reason(frame(reduce, 3, 1)), HasSubstr("shares no chunk"));
     EXPECT_THAT(reject_reason(frame(reduce, 0, 2)), HasSubstr("another member combines"));
     EXPECT_THAT(reject_reason(frame(reduce, 0, plan.chunks())), HasSubstr("does not exist"));
     EXPECT_THAT(reject_reason(frame(FrameKind::direct_chunk, 0, 1)), HasSubstr("another algorithm"));
     FrameHeader other = frame(reduce, 0, 1);
     other.index = 1;
-    EXPECT_THAT(reject_reason(other), HasSubstr("without blocks"));
+    EXPECT_THAT(reject_reason(other), HasSubstr("another algorithm"));
     other = frame(reduce, 0, 1);
     other.bytes -= 4;
     EXPECT_THAT(reject_reason(other), HasSubstr("wrong length"));

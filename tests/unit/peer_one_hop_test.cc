@@ -1,5 +1,5 @@
 // One member of a one-hop all-reduce: the frames that it rejects, and the result of the others.
-#include "peer/ops/one_hop_op.h"
+#include "peer/ops/routed_op.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
@@ -24,15 +24,15 @@ protected:
     void SetUp() override {
         describe(op::Collective::all_reduce, kCount);
         request.set_buffers(send.data(), recv.data());
-        op = std::make_unique<OneHopOp>(OpId{}, request, 7, ring, 1, plan, pool, links);
+        follow(ring, collective::one_hop_routes(request.spec, plan, 3, 1, plan.max_chunk_elements() * 4));
     }
 
+    /// The chunks of the three blocks are numbered in turn.
     FrameHeader contribution(std::size_t from, std::size_t chunk) const {
         FrameHeader header;
         header.kind = FrameKind::reduce_chunk;
         header.hop = static_cast<std::uint16_t>(from);
-        header.index = 1;
-        header.aux = static_cast<std::uint32_t>(chunk);
+        header.aux = static_cast<std::uint32_t>(3 * chunk + 1);
         header.bytes = chunk < plan.chunks(1) ? static_cast<std::uint32_t>(plan.chunk(1, chunk).count * 4) : 4;
         return header;
     }
@@ -55,13 +55,13 @@ TEST_F(OneHopMember, CombinesAChunkInAnyOrderOfArrival) {
 
 TEST_F(OneHopMember, RejectsInvalidContributions) {
     EXPECT_THAT(reject_reason(contribution(0, 0), 2), HasSubstr("another member's rank"));
-    EXPECT_THAT(reject_reason(contribution(1, 0)), HasSubstr("another member's rank"));
+    EXPECT_THAT(reject_reason(contribution(1, 0)), HasSubstr("shares no chunk"));
     FrameHeader beyond = contribution(0, 0);
     beyond.hop = 3;
     EXPECT_THAT(reject_reason(beyond, 0), HasSubstr("another member's rank"));
     FrameHeader elsewhere = contribution(0, 0);
-    elsewhere.index = 2;
-    EXPECT_THAT(reject_reason(elsewhere), HasSubstr("another member's block"));
+    elsewhere.aux = 2;
+    EXPECT_THAT(reject_reason(elsewhere), HasSubstr("another member combines"));
     EXPECT_THAT(reject_reason(contribution(0, plan.chunks(1))), HasSubstr("does not exist"));
     FrameHeader shorter = contribution(0, 0);
     shorter.bytes -= 4;
@@ -89,12 +89,11 @@ TEST_F(OneHopMember, RejectsContributionsBeyondTheCredit) {
 TEST_F(OneHopMember, RejectsInvalidFinalChunks) {
     FrameHeader final = contribution(0, 0);
     final.kind = FrameKind::gather_chunk;
-    final.index = 0;
+    final.aux = 0;
     EXPECT_THAT(reject_reason(final), HasSubstr("lacks this member's contribution"));
-    final.index = 2;
-    EXPECT_THAT(reject_reason(final), HasSubstr("does not own"));
-    final.index = 0;
-    final.aux = static_cast<std::uint32_t>(plan.chunks(0));
+    final.aux = 2;
+    EXPECT_THAT(reject_reason(final), HasSubstr("another member distributes"));
+    final.aux = static_cast<std::uint32_t>(3 * plan.chunks(0));
     EXPECT_THAT(reject_reason(final), HasSubstr("does not exist"));
 }
 
@@ -102,15 +101,12 @@ TEST_F(OneHopMember, RejectsInvalidCredits) {
     FrameHeader credit;
     credit.kind = FrameKind::reduce_credit;
     credit.hop = 2;
-    credit.index = 2;
-    credit.aux = static_cast<std::uint32_t>(plan.chunks(2));
+    credit.aux = static_cast<std::uint32_t>(plan.chunks(0) + plan.chunks(1) + plan.chunks(2));
     EXPECT_EQ(reject_reason(credit), "");
     ++credit.aux;
     EXPECT_THAT(reject_reason(credit), HasSubstr("do not exist"));
     credit.aux = 1;
-    credit.index = 0;
-    EXPECT_THAT(reject_reason(credit), HasSubstr("another member's block"));
-    credit.index = 2;
+    EXPECT_THAT(reject_reason(credit, 0), HasSubstr("another member's rank"));
     credit.bytes = 1;
     EXPECT_THAT(reject_reason(credit), HasSubstr("payload"));
 }

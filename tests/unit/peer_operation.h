@@ -10,7 +10,7 @@
 
 #include "kernel/hash.h"
 #include "peer/link/link_table.h"
-#include "peer/ops/operation.h"
+#include "peer/ops/routed_op.h"
 
 namespace pccl::peer {
 
@@ -39,6 +39,11 @@ protected:
         request.spec.count = count;
         request.spec.type = op::Type::f32;
     }
+    void follow(const std::vector<PeerId> &ring, collective::Routes routes) {
+        op = std::make_unique<RoutedOp>(OpId{}, request, 7, ring, std::make_shared<collective::Routes>(std::move(routes)), pool,
+                                        links);
+        op->begin();
+    }
     std::string reject_reason(PeerId from, const wire::FrameHeader &header) const {
         const char *why = op->reject_reason(from, header);
         return why ? why : "";
@@ -49,7 +54,7 @@ protected:
         const Intake take = op->prepare_receive(header);
         EXPECT_EQ(take.action, Intake::Action::take);
         std::fill_n(reinterpret_cast<float *>(take.into), header.bytes / sizeof(float), value);
-        return op->receive(header, take.into, take.keep);
+        return op->receive({header, take.into, take.keep, nullptr});
     }
     static std::uint64_t checksum_of(std::size_t count, float value) {
         const std::vector<float> values(count, value);

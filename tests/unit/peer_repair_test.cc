@@ -206,7 +206,7 @@ private:
         EXPECT_EQ(kernel::checksum(frame.payload, frame.header.bytes), frame.header.checksum);
         std::memcpy(intake.into, frame.payload, static_cast<std::size_t>(frame.header.bytes * part));
         if (part == 1) {
-            EXPECT_NE(receiver.op->receive(frame.header, intake.into, intake.keep), Received::damaged);
+            EXPECT_NE(receiver.op->receive({frame.header, intake.into, intake.keep, nullptr}), Received::damaged);
         }
         return true;
     }

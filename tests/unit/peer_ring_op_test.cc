@@ -37,7 +37,7 @@ protected:
         const Intake intake = op.prepare_receive(header);
         EXPECT_TRUE(intake.taker_checks);
         std::memcpy(intake.into, theirs.data(), header.bytes);
-        return op.receive(header, intake.into, intake.keep);
+        return op.receive({header, intake.into, intake.keep, nullptr});
     }
 
     std::vector<float> send = std::vector<float>(512, 1.0f), recv = std::vector<float>(512, -1.0f),

@@ -8,7 +8,6 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
-#include "peer/ops/one_hop_op.h"
 #include "peer/ops/ring_op.h"
 #include "unit/peer_operation.h"
 
@@ -33,7 +32,7 @@ protected:
         if (GetParam() == op::Algorithm::one_hop) {
             const auto blocks = collective::one_hop_blocks(request.spec, ring, collective::OneHopPlan::kUnit, {});
             const collective::OneHopPlan plan(collective, blocks, sizeof(float));
-            op = std::make_unique<OneHopOp>(OpId{}, request, 5, ring, 0, plan, pool, links);
+            follow(ring, collective::one_hop_routes(request.spec, plan, 2, 0, 256 * sizeof(float)));
         } else {
             const collective::RingPlan plan(collective, collective::blocks_of(request.spec, ring, op::kQuantBlock), sizeof(float),
                                             0);
@@ -43,7 +42,7 @@ protected:
     FrameHeader frame(FrameKind kind, std::uint32_t block) const {
         FrameHeader header;
         header.kind = kind;
-        header.index = block;
+        (GetParam() == op::Algorithm::one_hop ? header.aux : header.index) = block;
         header.hop = GetParam() == op::Algorithm::one_hop ? 1 : 0;
         header.bytes = 256 * sizeof(float);
         header.checksum = checksum_of(256, kTheirs);

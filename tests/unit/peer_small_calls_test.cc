@@ -55,7 +55,7 @@ protected:
 
 TEST_F(SmallCall, OpeningIsSentOnlyOnRequest) {
     post(op::Collective::all_reduce);
-    EXPECT_EQ(sent(), Kinds{FrameKind::direct_chunk});
+    EXPECT_EQ(sent(), Kinds{FrameKind::reduce_chunk});
     arrive(FrameKind::op_open, request.spec, 1);
     EXPECT_EQ(sent(), Kinds{FrameKind::op_open});
     EXPECT_EQ(last.aux, 0U);
@@ -64,8 +64,8 @@ TEST_F(SmallCall, OpeningIsSentOnlyOnRequest) {
 TEST_F(SmallCall, AnotherHashRequestsTheOpeningOnce) {
     post(op::Collective::all_reduce);
     sent();
-    arrive(FrameKind::direct_chunk, longer());
-    arrive(FrameKind::direct_chunk, longer());
+    arrive(FrameKind::reduce_chunk, longer());
+    arrive(FrameKind::reduce_chunk, longer());
     EXPECT_EQ(sent(), Kinds{FrameKind::op_open});
     EXPECT_EQ(last.aux, 1U);
     arrive(FrameKind::op_open, longer());

@@ -60,7 +60,7 @@ protected:
         ASSERT_EQ(OneMember::reject_reason(from, header), "");
         const Intake take = op->prepare_receive(header);
         std::memcpy(take.into, payload.data(), payload.size());
-        op->receive(header, take.into, take.keep);
+        op->receive({header, take.into, take.keep, nullptr});
     }
     void contribute(std::size_t from, const std::vector<std::byte> &payload) {
         deliver(frame(FrameKind::reduce_chunk, from, 1, payload.size()), payload, ring[from]);

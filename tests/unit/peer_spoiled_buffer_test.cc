@@ -258,11 +258,11 @@ TEST_F(SpoiledBuffer, ModifiedSendBufferOfOneHopFailsTheOperation) {
 TEST_F(SpoiledBuffer, DirectExchangeSendsTheOriginalContent) {
     start(op::Algorithm::direct);
     FrameHeader first, again;
-    ASSERT_TRUE(next_of(next(), FrameKind::direct_chunk, first));
+    ASSERT_TRUE(next_of(next(), FrameKind::reduce_chunk, first));
     const std::string sent = payload;
     std::fill_n(send.floats(), kCount, 2.0F);
     ask_again(next(), first);
-    ASSERT_TRUE(next_of(next(), FrameKind::direct_chunk, again));
+    ASSERT_TRUE(next_of(next(), FrameKind::reduce_chunk, again));
     EXPECT_EQ(payload, sent);
     EXPECT_TRUE(scene.own_faults.empty());
 }

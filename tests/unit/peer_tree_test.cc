@@ -1,5 +1,5 @@
 // The tree of a small operation, and the frames that a member in its middle accepts and rejects.
-#include "peer/ops/tree_op.h"
+#include "peer/ops/routed_op.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
@@ -43,8 +43,7 @@ protected:
     void SetUp() override {
         describe(op::Collective::all_reduce, data.size());
         request.set_buffers(data.data(), result.data());
-        op = std::make_unique<TreeOp>(OpId{}, request, 7, ring, 1, TreePlan({0, 0, 0, 1, 1}, 1, 0), pool, links);
-        op->begin();
+        follow(ring, collective::tree_routes(request.spec, TreePlan({0, 0, 0, 1, 1}, 1, 0), 5, 1));
     }
     static wire::FrameHeader frame(FrameKind kind, std::uint16_t from, std::uint32_t bytes = 400) {
         return {.kind = kind, .hop = from, .bytes = bytes};
@@ -60,9 +59,9 @@ TEST_F(TreeMember, WaitsForItsChildrenAndThenForItsParent) {
 }
 
 TEST_F(TreeMember, RejectsInvalidChunks) {
-    EXPECT_THAT(reject_reason(ring[2], frame(FrameKind::reduce_chunk, 2)), HasSubstr("not a neighbour"));
-    EXPECT_THAT(reject_reason(ring[4], frame(FrameKind::reduce_chunk, 3)), HasSubstr("not a neighbour"));
-    EXPECT_THAT(reject_reason(ring[3], frame(FrameKind::gather_chunk, 3)), HasSubstr("this way"));
+    EXPECT_THAT(reject_reason(ring[2], frame(FrameKind::reduce_chunk, 2)), HasSubstr("shares no chunk"));
+    EXPECT_THAT(reject_reason(ring[4], frame(FrameKind::reduce_chunk, 3)), HasSubstr("another member's rank"));
+    EXPECT_THAT(reject_reason(ring[3], frame(FrameKind::gather_chunk, 3)), HasSubstr("another member distributes"));
     EXPECT_THAT(reject_reason(ring[0], frame(FrameKind::gather_chunk, 0)), HasSubstr("lacks this member's"));
     EXPECT_THAT(reject_reason(ring[3], frame(FrameKind::reduce_chunk, 3, 404)), HasSubstr("wrong length"));
     deliver(ring[3], frame(FrameKind::reduce_chunk, 3), 2);

@@ -34,12 +34,9 @@ std::optional<Connection> Connection::through_memory(asio::io_context &io, Fd fd
     if (failed) return std::nullopt;
     fd.release();
     const auto other = process_of_same_user(number);
-    return Connection{std::move(socket),
-                      Stream(number, memory, memory),
-                      kLocalRoundTrip,
-                      "process " + std::to_string(other.value_or(0)),
-                      true,
-                      memory.get()};
+    return Connection{
+        std::move(socket), Stream(number, memory, memory), kLocalRoundTrip, "process " + std::to_string(other.value_or(0)), true,
+        memory.get()};
 }
 
 }  // namespace pccl::peer

@@ -5,17 +5,14 @@
 #include <cstring>
 #include <utility>
 
-#include "kernel/checked.h"
-#include "kernel/quantize.h"
-#include "kernel/reduce.h"
-#include "peer/ops/operation.h"
-
 namespace pccl::peer {
 
 using op::Span;
 
-DeviceSteps::DeviceSteps(ReduceRequest &request, BufferPool &pool, bool saves)
-    : request_(request), work_(request.device), queue_(work_->queue()), pool_(pool), saves_(saves) {
+DeviceSteps::DeviceSteps(ReduceRequest &request, BufferPool &pool, const void *owner, StepRules rules)
+    : ChunkSteps(request, pool, owner, rules), work_(request.device), queue_(work_->queue()),
+      saves_(!finals_stay_ && !request.expendable), was_on_device_(request.reduced_on_device) {
+    if (rules.adds_on_host) request.reduced_on_device = false;
     work_->use();
 }
 
@@ -68,7 +65,7 @@ void DeviceSteps::look() {
     advanced(done ? Status() : Status(done.error()));
 }
 
-void DeviceSteps::finish() {
+void DeviceSteps::drain() {
     while (!steps_.empty()) {
         if (!queue_.drain() || !run()) return;
     }
@@ -82,18 +79,24 @@ void DeviceSteps::cancel() {
     steps_.clear();
 }
 
+void DeviceSteps::put_back(const std::function<bool(std::size_t chunk)> & /*stays*/) {
+    request_.reduced_on_device = was_on_device_;
+    work_->put_back();
+}
+
 // -------------------------------------------------------------------------------------------------------------------- memory --
 
+/// Returns host memory for data from or to the device. It is pinned unless no pinned memory is free.
 Buffer DeviceSteps::room(std::size_t bytes) {
     Buffer pinned = work_->pinned().get(bytes);
     return pinned ? pinned : pool_.get(bytes);
 }
 
-Buffer DeviceSteps::room_to_receive(const wire::FrameHeader &header) {
-    const bool combined_on_host = on_host() && header.kind != wire::FrameKind::gather_chunk;
-    return combined_on_host || work_->pinned().crowded() ? pool_.get(header.bytes) : room(header.bytes);
+Intake DeviceSteps::room_to_receive(std::size_t bytes, bool goes_to_device) {
+    return Intake::take(goes_to_device && !work_->pinned().crowded() ? room(bytes) : pool_.get(bytes));
 }
 
+/// Returns the chunk in memory where it can wait for the network.
 Buffer DeviceSteps::parked(const Buffer &chunk, std::size_t bytes) {
     if (!work_->pinned().crowded() || !work_->pinned().holds(chunk.get())) return chunk;
     Buffer copy = pool_.get(bytes);
@@ -101,12 +104,10 @@ Buffer DeviceSteps::parked(const Buffer &chunk, std::size_t bytes) {
     return copy;
 }
 
-std::size_t DeviceSteps::packed_bytes(std::size_t elements) const {
-    return kernel::packed_bytes(request_.spec.quantization, request_.spec.type, elements);
-}
-
-std::size_t DeviceSteps::sum_bytes(std::size_t elements) const {
-    return elements * op::size_of(op::accumulator(request_.spec.type, request_.spec.op));
+Payload DeviceSteps::sealed(Span span, Form form, const Buffer &chunk, Receivers to) {
+    const std::size_t size = bytes_of(form, span.count);
+    const Buffer kept = parked(chunk, size);
+    return payload(span, form, kept.get(), kept, to.count > 0 ? checksum(kept.get(), size, to.guarded) : 0);
 }
 
 /// Only pinned memory can be kept, so a copy from or to ordinary memory must end here. It has ended already unless it waits
@@ -131,16 +132,27 @@ void DeviceSteps::to_device(std::byte *to, const Buffer &from, std::size_t bytes
     request_.device_copied += bytes;
 }
 
-void DeviceSteps::to_host(const Buffer &to, const std::byte *from, std::size_t bytes) {
+/// The memory has the bytes when the next step continues.
+Buffer DeviceSteps::to_host(const std::byte *from, std::size_t bytes) {
+    Buffer to = room(bytes);
     queue_.copy(to.get(), from, bytes);
     use(to);
     request_.device_copied += bytes;
+    return to;
 }
 
-void DeviceSteps::read(const std::byte *from, std::size_t bytes, const Ready &ready) {
-    const Buffer chunk = room(bytes);
-    to_host(chunk, from, bytes);
-    then([ready, chunk] { ready(chunk); });
+void DeviceSteps::read_and_send(Span span, Form form, const std::byte *from, Receivers to, const Send &send, const Done &done) {
+    then([=, this, chunk = to.count > 0 ? to_host(from, bytes_of(form, span.count)) : nullptr] {
+        if (chunk) send(sealed(span, form, chunk, to));
+        if (done) done();
+    });
+}
+
+/// Writes final values that the host has computed or received.
+void DeviceSteps::write(Span span, const Buffer &final, const Done &done) {
+    save(span);
+    to_device(request_.output(span.begin), final, request_.in_bytes(span.count));
+    written(done);
 }
 
 void DeviceSteps::save(Span span) {
@@ -160,155 +172,168 @@ const std::byte *DeviceSteps::input_apart(Span span) {
 
 // --------------------------------------------------------------------------------------------------------------------- steps --
 
-void DeviceSteps::contribute(Span span, const Ready &ready) {
-    const auto &spec = request_.spec;
+void DeviceSteps::start(Chunk chunk, Form form, Receivers to, const Send &send) {
+    const Span span = chunk.span;
     const std::byte *const input = request_.input(span.begin);
-    std::byte *const output = spec.combines() ? nullptr : request_.output(span.begin);
-    if (!spec.quantized()) {
-        if (output && !request_.in_place()) queue_.copy(output, input, request_.in_bytes(span.count));
-        if (ready) read(input, request_.in_bytes(span.count), ready);
-        return;
+    if (!rules_.rounds_inputs) keep_residual(span);
+    if (form == Form::plain) {
+        if (only_gathers() && !request_.in_place())
+            queue_.copy(request_.output(span.begin), input, request_.in_bytes(span.count));
+        return read_and_send(span, form, input, to, send);
     }
-    queue_.quantize_input(spec.quantization, spec.type, work_->received(), input, span.count, request_.feedback(span.begin));
-    if (output) {
+    queue_.quantize_input(spec().quantization, spec().type, work_->received(), input, span.count,
+                          rules_.rounds_inputs ? request_.feedback(span.begin) : kernel::Feedback{});
+    if (only_gathers()) {
         save(span);
-        queue_.dequantize_output(spec.quantization, spec.type, output, work_->received(), span.count);
+        queue_.dequantize_output(spec().quantization, spec().type, request_.output(span.begin), work_->received(), span.count);
     }
-    if (ready) read(work_->received(), packed_bytes(span.count), ready);
+    read_and_send(span, form, work_->received(), to, send);
 }
 
-void DeviceSteps::combine(Span span, bool first, const Buffer &partial, const Ready &ready) {
-    const auto &spec = request_.spec;
-    const std::size_t bytes = first ? request_.in_bytes(span.count) : sum_bytes(span.count);
-    const kernel::Combine how{spec.type, spec.op, first, true};
-    if (on_host()) {
-        return read_input(span, [this, how, span, bytes, partial, ready](const Buffer &own) {
-            const bool fits = bytes == sum_bytes(span.count);  // else elements would overwrite others that have not been read
-            const Buffer result = fits ? partial : pool_.get(sum_bytes(span.count));
-            kernel::combine(how, result.get(), partial.get(), own.get(), span.count);
-            ready(result);
-        });
+/// Reads this member's input if it is an operand, and its residual if the step `rounds`. The host then computes.
+void DeviceSteps::add_on_host(Span span, Operands operands, bool rounds, Compute compute) {
+    for (Operand &operand : operands) {
+        if (!operand.bytes) operand.bytes = to_host(request_.input(span.begin), request_.in_bytes(span.count));
     }
-    const std::byte *const input = request_.input(span.begin);
-    if (spec.quantized()) {
-        to_device(work_->received(), partial, packed_bytes(span.count));
-        queue_.requantize(spec.quantization, spec.type, spec.op, work_->received(), input, span.count,
-                          request_.feedback(span.begin));
-        return read(work_->received(), packed_bytes(span.count), ready);
-    }
-    to_device(work_->received(), partial, bytes);
-    queue_.combine(how, work_->sum(), work_->received(), input, span.count);
-    read(work_->sum(), sum_bytes(span.count), ready);
-}
-
-void DeviceSteps::complete(Span span, bool first, const Buffer &partial, const Ready &ready, const Done &done) {
-    const auto &spec = request_.spec;
-    const kernel::Combine how{spec.type, spec.op, first, true};
-    if (on_host()) {
-        return read_input(span, [this, how, span, partial, ready, done](const Buffer &own) {
-            const Buffer final = room(request_.in_bytes(span.count));
-            (void)kernel::combine_and_finish_checked(how, final.get(), partial.get(), own.get(), span.count, request_.world);
-            if (ready) ready(final);
-            write(span, final, done);
-        });
-    }
-    save(span);
-    std::byte *const output = request_.output(span.begin);
-    if (spec.quantized()) {
-        to_device(work_->received(), partial, packed_bytes(span.count));
-        queue_.requantize_final(spec.quantization, spec.type, spec.op, work_->received(), input_apart(span), output, span.count,
-                                request_.world, request_.feedback(span.begin));
-        return send_and_finish(work_->received(), packed_bytes(span.count), ready, done);
-    }
-    to_device(work_->received(), partial, first ? request_.in_bytes(span.count) : sum_bytes(span.count));
-    queue_.combine(how, work_->sum(), work_->received(), request_.input(span.begin), span.count);
-    queue_.finish(spec.type, spec.op, output, work_->sum(), span.count, request_.world);
-    send_and_finish(output, request_.in_bytes(span.count), ready, done);
-}
-
-void DeviceSteps::complete(Span span, const std::vector<Buffer> &others, const Ready &ready, const Done &done) {
-    const auto &spec = request_.spec;
-    if (on_host()) {
-        return read_input(span, [this, span, others, ready, done](const Buffer &own) {
-            std::vector<const std::byte *> inputs;
-            for (const Buffer &other : others)
-                inputs.push_back(other.get());
-            inputs.push_back(own.get());
-            const Buffer final = room(request_.in_bytes(span.count));
-            combine_in_order(request_.spec, inputs, span.count, final.get(), pool_);
-            if (ready) ready(final);
-            write(span, final, done);
-        });
-    }
-    save(span);
-    const auto how = spec.quantization;
-    std::byte *const sum = work_->sum(), *const received = work_->received(), *const output = request_.output(span.begin);
-    const std::size_t bytes = spec.quantized() ? packed_bytes(span.count) : request_.in_bytes(span.count);
-    for (std::size_t i = 0; i < others.size(); ++i) {
-        to_device(received, others[i], bytes);
-        if (spec.quantized() && i == 0)
-            queue_.dequantize(how, spec.type, sum, received, span.count);
-        else if (spec.quantized())
-            queue_.dequantize_combine(how, kernel::compute_type(spec.type), spec.op, sum, received, sum, span.count);
-        else if (i == 0)
-            queue_.widen(spec.type, spec.op, sum, received, span.count);
-        else
-            queue_.combine({spec.type, spec.op, false, true}, sum, sum, received, span.count);
-    }
-    if (spec.quantized()) {
-        queue_.finish_one_hop(how, spec.type, spec.op, received, sum, input_apart(span), output, span.count, request_.world,
-                              request_.feedback(span.begin));
-        return send_and_finish(received, bytes, ready, done);
-    }
-    queue_.combine({spec.type, spec.op, false, true}, sum, sum, request_.input(span.begin), span.count);
-    queue_.finish(spec.type, spec.op, output, sum, span.count, request_.world);
-    send_and_finish(output, bytes, ready, done);
-}
-
-/// The final values are written. Copies them to the host if others receive them.
-void DeviceSteps::send_and_finish(const std::byte *from, std::size_t bytes, const Ready &ready, const Done &done) {
-    if (!ready) return then(done);
-    read(from, bytes, [ready, done](const Buffer &chunk) {
-        ready(chunk);
-        if (done) done();
+    const kernel::Feedback feedback = rounds ? request_.feedback(span.begin) : kernel::Feedback{};
+    const std::size_t size = feedback ? span.count * request_.residual->element_bytes() : 0;
+    const Buffer residual = feedback ? to_host(static_cast<const std::byte *>(feedback.residual), size) : nullptr;
+    then([=, this, operands = std::move(operands), compute = std::move(compute)] {
+        const Buffer lost = feedback ? pool_.get(size) : nullptr;
+        compute(operands, {residual.get(), lost.get(), feedback.decay});
+        if (!lost) return;
+        to_device(static_cast<std::byte *>(feedback.lost), lost, size);
+        then({});
     });
 }
 
-/// Writes final values that the host has computed or received.
-void DeviceSteps::write(Span span, const Buffer &final, const Done &done) {
+/// Leaves the sum in DeviceWork::sum(). This member's input is the last operand. It is left out if the others are packed.
+void DeviceSteps::add_on_device(Span span, const Operands &operands) {
+    const auto &how = spec();
+    std::byte *const sum = work_->sum();
+    std::byte *const received = work_->received();
+    for (std::size_t i = 0; i + 1 < operands.size(); ++i) {
+        to_device(received, operands[i].bytes, bytes_of(operands[i].form, span.count));
+        if (how.quantized() && i == 0)
+            queue_.dequantize(how.quantization, how.type, sum, received, span.count);
+        else if (how.quantized())
+            queue_.dequantize_combine(how.quantization, kernel::compute_type(how.type), how.op, sum, received, sum, span.count);
+        else if (i > 0)
+            queue_.combine({how.type, how.op, false, true}, sum, sum, received, span.count);
+        else if (operands.size() > 2)
+            queue_.widen(how.type, how.op, sum, received, span.count);
+    }
+    if (how.quantized()) return;
+    const bool has_sum = operands.size() > 2;
+    queue_.combine({how.type, how.op, !has_sum && operands.front().form == Form::plain, true}, sum, has_sum ? sum : received,
+                   request_.input(span.begin), span.count);
+}
+
+bool DeviceSteps::add_and_forward(Chunk chunk, const Arrival &partial, Form form, Receivers to, const Send &send) {
+    const Span span = chunk.span;
+    if (form != Form::packed) {
+        add_and_forward(chunk, {{partial.keep, form}, {nullptr, Form::plain, true}}, Form::wide, to, send);
+        return true;
+    }
+    to_device(work_->received(), partial.keep, bytes_of(form, span.count));
+    queue_.requantize(spec().quantization, spec().type, spec().op, work_->received(), request_.input(span.begin), span.count,
+                      request_.feedback(span.begin));
+    read_and_send(span, form, work_->received(), to, send);
+    return true;
+}
+
+void DeviceSteps::add_and_forward(Chunk chunk, Operands operands, Form form, Receivers to, const Send &send) {
+    const Span span = chunk.span;
+    if (request_.reduced_on_device) {
+        add_on_device(span, operands);
+        return read_and_send(span, form, work_->sum(), to, send);
+    }
+    if (form == Form::wide) keep_residual(span);
+    add_on_host(span, std::move(operands), form == Form::packed, [=, this](const Operands &all, kernel::Feedback feedback) {
+        const Buffer sum = pool_.get(bytes_of(form, span.count));
+        sums_.add(span, all, form, sum.get(), feedback);
+        send(sealed(span, form, sum, to));
+    });
+}
+
+bool DeviceSteps::finish(Chunk chunk, const Arrival &partial, Form form, Receivers to, const Send &send, const Done &done) {
+    const Span span = chunk.span;
+    if (form != Form::packed) {
+        finish(chunk, {{partial.keep, form}, {nullptr, Form::plain, true}}, {to, {}}, send, done);
+        return true;
+    }
     save(span);
-    to_device(request_.output(span.begin), final, request_.in_bytes(span.count));
+    to_device(work_->received(), partial.keep, bytes_of(form, span.count));
+    queue_.requantize_final(spec().quantization, spec().type, spec().op, work_->received(), input_apart(span),
+                            request_.output(span.begin), span.count, request_.world, request_.feedback(span.begin));
+    read_and_send(span, form, work_->received(), to, send, done);
+    return true;
+}
+
+void DeviceSteps::finish(Chunk chunk, Operands operands, const Onward &onward, const Send &send, const Done &done) {
+    const Span span = chunk.span;
+    if (!request_.reduced_on_device) {
+        const Buffer packed = Sums::packed_result(operands);
+        return add_on_host(span, std::move(operands), packed != nullptr,
+                           [=, this](const Operands &all, kernel::Feedback feedback) {
+                               const Buffer final = room(request_.in_bytes(span.count));
+                               sums_.finish(span, all, final.get(), feedback);
+                               if (onward.packed.count > 0) send(sealed(span, Form::packed, packed, onward.packed));
+                               if (onward.plain.count > 0) send(sealed(span, Form::plain, final, onward.plain));
+                               write(span, final, done);
+                           });
+    }
+    save(span);
+    add_on_device(span, operands);
+    std::byte *const output = request_.output(span.begin);
+    if (!spec().quantized()) {
+        queue_.finish(spec().type, spec().op, output, work_->sum(), span.count, request_.world);
+        return read_and_send(span, Form::plain, output, onward.plain, send, done);
+    }
+    queue_.finish_one_hop(spec().quantization, spec().type, spec().op, work_->received(), work_->sum(), input_apart(span), output,
+                          span.count, request_.world, request_.feedback(span.begin));
+    read_and_send(span, Form::packed, work_->received(), onward.packed, send, done);
+}
+
+void DeviceSteps::store_and_forward(Chunk chunk, const Arrival &final, Form form, const Onward &onward, const Send &send,
+                                    const Done &done) {
+    const Span span = chunk.span;
+    if (form == Form::packed && onward.plain.count > 0) {
+        const Buffer plain = room(request_.in_bytes(span.count));
+        kernel::dequantize_output(spec().quantization, spec().type, plain.get(), final.bytes, span.count);
+        send(sealed(span, Form::plain, plain, onward.plain));
+        return write(span, plain, done);
+    }
+    if (onward.plain.count + onward.packed.count > 0) {
+        const Buffer kept = parked(final.keep, final.header.bytes);
+        Payload next = payload(span, form, kept.get(), kept, final.header.checksum);
+        next.frame.packed = final.compressed;
+        send(std::move(next));
+    }
+    if (form == Form::plain) return write(span, final.keep, done);
+    save(span);
+    to_device(work_->received(), final.keep, final.header.bytes);
+    queue_.dequantize_output(spec().quantization, spec().type, request_.output(span.begin), work_->received(), span.count);
     written(done);
 }
 
-void DeviceSteps::store(Span span, const Buffer &chunk, bool packed, const Done &done) {
-    if (!packed) return write(span, chunk, done);
-    save(span);
-    to_device(work_->received(), chunk, packed_bytes(span.count));
-    queue_.dequantize_output(request_.spec.quantization, request_.spec.type, request_.output(span.begin), work_->received(),
-                             span.count);
-    written(done);
+void DeviceSteps::forward_result(Chunk chunk, Receivers to, const Send &send) {
+    read_and_send(chunk.span, Form::plain, request_.result(chunk.span.begin), to, send);
 }
 
 void DeviceSteps::keep_input(Span span) {
     if (!request_.in_place()) queue_.copy(request_.output(span.begin), request_.input(span.begin), request_.in_bytes(span.count));
-    if (request_.residual) keep_residual(span);
+    keep_residual(span);
+}
+
+void DeviceSteps::keep_part(Span from, Span to, const Done &done) {
+    queue_.copy(request_.output(to.begin), request_.input(from.begin), request_.in_bytes(to.count));
+    written(done);
 }
 
 void DeviceSteps::keep_residual(Span span) {
-    const kernel::Feedback feedback = request_.feedback(span.begin);
-    queue_.copy(feedback.lost, feedback.residual, span.count * request_.residual->element_bytes());
-}
-
-void DeviceSteps::read_residual(Span span, const Ready &ready) {
-    const auto *const from = static_cast<const std::byte *>(request_.feedback(span.begin).residual);
-    read(from, span.count * request_.residual->element_bytes(), ready);
-}
-
-void DeviceSteps::write_residual(Span span, const Buffer &lost) {
-    to_device(static_cast<std::byte *>(request_.feedback(span.begin).lost), lost,
-              span.count * request_.residual->element_bytes());
-    then({});
+    if (const kernel::Feedback feedback = request_.feedback(span.begin))
+        queue_.copy(feedback.lost, feedback.residual, span.count * request_.residual->element_bytes());
 }
 
 }  // namespace pccl::peer

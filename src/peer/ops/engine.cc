@@ -9,7 +9,6 @@
 
 #include "base/log.h"
 #include "kernel/hash.h"
-#include "peer/ops/device_steps.h"
 #include "peer/ops/shard.h"
 #include "system/careful_copy.h"
 #include "system/tcp_tuning.h"
@@ -148,36 +147,31 @@ void Engine::start(const OpId &id, ReduceRequest &request) {
         conflict = request.refusal;
     }
     if (const Link *link = links_.up(ring_[(rank_ + 1) % ring_.size()])) request.lanes = link->sending_lanes();
-    std::vector<PeerId> partners;
-    partners.reserve(std::min(ring_.size(), kMostAwake));
-    auto &op = *(ops_[id] = make_operation(id, request, spec_hash, partners));
+    auto &op = *(ops_[id] = make_operation(id, request, spec_hash));
+    std::vector<PeerId> partners = op.partners();
     buffers_.add(request.buffers());
     stir(op);
-    if (op.device()) on_devices_.insert(id);
-    if (op.device()) op.device()->advanced = [this, id](const Status &status) { device_advanced(id, status); };
+    if (request.device) on_devices_.insert(id);
+    if (request.device) op.steps()->advanced = [this, id](const Status &status) { device_advanced(id, status); };
     if (!conflict.empty()) {
         op.reported = true;
         return host_.op_broken(id, failure, described(id, request.spec) + " at " + to_string(self_) + ": " + conflict, false);
     }
-    op.begin();
     if (request.accepted) *request.accepted = true;
     near_ = ring_.size() <= kMostAwake;
-    op.samples = op.samples_partials = full_mesh_ || !request.makes_links;
     // Plain chunks are combined straight from shared memory, which takes no longer than their copy for a worker would.
     bool gains_by_workers = op.spec().quantized() || request.streams;
     for_each_link(partners, [&](Link &link) {
-        // A final chunk is passed on from the program's buffer. A write to it that goes unnoticed makes two other members differ.
-        op.samples = op.samples && (link.local() || (link.guarded() && (ring_.size() == 2 || op.spec().quantized())));
-        op.samples_partials = op.samples_partials && link.guarded();
         gains_by_workers = gains_by_workers || !link.local();
         near_ = near_ && link.round_trip() < kLongPath;
         constexpr std::size_t kLanesOfAverage = 42;  // to all partners together, which share this peer's uplink
         if (request.makes_links) link.limit_lanes(kLanesOfAverage / partners.size());
-        link.add_producer(&op);
+        op.use_link(link);
     });
     spins_ = near_ && (op.brief() || !op.spec().exchanges());
-    if (gains_by_workers && links_.worker_choice().workers() > 0 && !op.brief() && !op.device())
-        op.work.use(links_.workers(), links_.worker_choice(), [this, &op] { worker_advanced(op); });
+    if (gains_by_workers && links_.worker_choice().workers() > 0 && !op.brief() && !request.device)
+        op.steps()->work.use(links_.workers(), links_.worker_choice(), [this, &op] { worker_advanced(op); });
+    op.begin();
     // A member that needs no chunk from others would not notice that they pass other arguments. Neither would one that has its
     // result from a part of a tree, or from its own site, in which all pass the same wrong root.
     const bool in_parts = request.algorithm == op::Algorithm::tree || request.algorithm == op::Algorithm::hierarchical;
@@ -201,7 +195,7 @@ void Engine::link_up(Link &link) {
     for (const auto &[id, op] : ops_) {
         if (!requests_links(*op) || op->reported || !op->is_silent(link.other())) continue;
         if (op->request().makes_links) link.limit_lanes(1);  // until the next average
-        link.add_producer(op.get());
+        op->use_link(link);
         announce(*op, link);
     }
 }
@@ -269,9 +263,9 @@ void Engine::tick(Time now) {
         next_request_ = now + kRequestInterval;
         request_links();
     }
-    std::vector<std::shared_ptr<DeviceSteps>> devices;  // an operation can end while its steps continue
+    std::vector<std::shared_ptr<ChunkSteps>> devices;  // an operation can end while its steps continue
     for (const OpId &id : on_devices_)
-        devices.push_back(ops_.at(id)->device());
+        devices.push_back(ops_.at(id)->steps());
     for (const auto &device : devices)
         device->look();
 }
@@ -322,7 +316,7 @@ void Engine::end(const protocol::EndOp &end) {
     if (committed && op->request().repairs() && !op->finals_recorded) op->record_finals();
     if (const auto &residual = op->request().residual; residual && committed)
         residual->replace(std::move(op->request().next_residual));
-    PCCL_ASSERT(op->work.is_idle());  // the caller may free its buffers now
+    PCCL_ASSERT(op->steps()->work.is_idle());  // the caller may free its buffers now
     forget(*op);
 }
 
@@ -340,7 +334,7 @@ void Engine::detach(Operation &op) {
         link.detach(&op);
         link.forget_damaged(op.id());
     });
-    op.work.finish();
+    op.steps()->work.finish();
 }
 
 void Engine::note_repair(ReduceRequest &request) {
@@ -496,9 +490,7 @@ bool Engine::receive_chunk(Link &link, const FrameHeader &header, std::byte *pay
     stir(op);
     op.posted_at(link);  // its chunks show that it has posted the operation, even if its op_open has not arrived
     std::erase(op.silent, link.other());
-    op.arrived_packed = packed;
-    const bool damaged = op.receive(header, payload, keep) == Received::damaged;
-    op.arrived_packed.reset();
+    const bool damaged = op.receive({header, payload, keep, packed}) == Received::damaged;
     op.request().rx_bytes -= saved;
     if (damaged) return false;
     if (!op.broken.empty() && !std::exchange(op.reported, true))
@@ -514,15 +506,14 @@ void Engine::send_again(Link &link, const FrameHeader &sent) {
     const auto found = ops_.find(sent.op());
     if (found == ops_.end() || found->second->spoiled) return;  // the operation has failed or ended
     Operation &op = *found->second;
-    Source source = sent.spec_hash() == op.spec_hash_to(link.other()) ? op.source(link.other(), sent) : Source{};
-    const bool callers = source.memory == Source::Memory::sendbuff || source.memory == Source::Memory::recvbuff;
-    if (callers && op.device()) source.memory = Source::Memory::gone;  // it was sent from a copy
+    const Source source = sent.spec_hash() == op.spec_hash_to(link.other()) ? op.source(link.other(), sent) : Source{};
     if (source.memory == Source::Memory::none) return link.give_up("it requested a frame again that was not sent to it");
     if (source.memory == Source::Memory::gone) return link.give_up("the path damages frames: one arrived with a wrong checksum");
     const char *const buffer = source.memory == Source::Memory::recvbuff ? "recvbuff" : "sendbuff";
     const Buffer copy = pool_.get(sent.bytes);
     if (!copy_carefully(copy.get(), source.bytes, sent.bytes)) return spoil(op, buffer, "was freed");
-    if (callers && !kernel::has_checksum(copy.get(), sent.bytes, sent.checksum)) return spoil(op, buffer, "was modified");
+    if (source.is_callers() && !kernel::has_checksum(copy.get(), sent.bytes, sent.checksum))
+        return spoil(op, buffer, "was modified");
     op.request().tx_bytes += wire::kFrameHeaderBytes + sent.bytes;
     link.send_again(sent, copy);
 }

@@ -10,8 +10,7 @@
 #include <vector>
 
 #include "collective/algorithm.h"
-#include "collective/one_hop_plan.h"
-#include "collective/tree_plan.h"
+#include "collective/routes.h"
 #include "peer/link/link_table.h"
 #include "peer/ops/operation.h"
 #include "peer/ops/shard.h"
@@ -109,13 +108,13 @@ private:
     /// All that follows from a specification, the view and the order of shards. A call like an earlier one finds it ready.
     struct Prepared {
         op::OperationSpec spec;
-        op::Algorithm algorithm{};
-        std::optional<Shard> shard;  ///< this member's, if the caller counts on certain members
-        std::optional<collective::OneHopPlan> one_hop;
-        bool makes_links = false, is_grid = false;
+        std::optional<Shard> shard;                        ///< this member's, if the caller counts on certain members
+        std::shared_ptr<const collective::Routes> routes;  ///< It is null if the algorithm is the ring.
+        bool makes_links = false;
     };
     /// Valid until the next call.
     const Prepared &prepared(const ReduceRequest &request);
+    collective::Routes make_routes(const op::OperationSpec &spec, op::Algorithm algorithm, bool is_grid) const;
     /// Whether the operation can have partners to which this member has no link yet.
     bool requests_links(const Operation &op) const;
 
@@ -138,11 +137,7 @@ private:
     static std::string described(const OpId &id, const op::OperationSpec &spec);
     bool is_only_operation(const Operation &op) const;
     void announce_kept();
-    std::unique_ptr<Operation> make_operation(const OpId &id, ReduceRequest &request, std::uint64_t spec_hash,
-                                              std::vector<PeerId> &to);
-    void neighbours(std::vector<PeerId> &to) const;
-    void everybody(std::vector<PeerId> &to) const;
-    void exchange_partners(const ReduceRequest &request, std::vector<PeerId> &to) const;
+    std::unique_ptr<Operation> make_operation(const OpId &id, ReduceRequest &request, std::uint64_t spec_hash);
     std::string exchange_conflict(const ReduceRequest &request, pcclResult_t &code) const;
     std::unique_ptr<Operation> make_repair(const OpId &id, ReduceRequest &request, std::uint64_t spec_hash,
                                            const std::vector<op::FinalRanges> &held);

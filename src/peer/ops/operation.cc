@@ -1,11 +1,8 @@
 // See operation.h.
 #include "peer/ops/operation.h"
 
+#include "collective/repair_plan.h"
 #include "kernel/hash.h"
-#include "kernel/quantize.h"
-#include "kernel/reduce.h"
-#include "kernel/rounding.h"
-#include "peer/ops/device_steps.h"
 
 namespace pccl::peer {
 
@@ -32,124 +29,97 @@ std::uint64_t hash_of(const op::OperationSpec &spec) {
     return recent.front().hash;
 }
 
-void combine_in_order(const op::OperationSpec &spec, const std::vector<const std::byte *> &inputs, std::size_t count,
-                      std::byte *final, BufferPool &pool) {
-    const Buffer sum = pool.get(count * op::size_of(op::accumulator(spec.type, spec.op)));
-    kernel::widen(spec.type, spec.op, sum.get(), inputs.front(), count);
-    for (std::size_t i = 1; i < inputs.size(); ++i)
-        kernel::combine({spec.type, spec.op, false, true}, sum.get(), sum.get(), inputs[i], count);
-    kernel::finish(spec.type, spec.op, final, sum.get(), count, static_cast<std::uint32_t>(inputs.size()));
+Operation::Operation(OpId id, ReduceRequest &request, std::uint64_t spec_hash, BufferPool &pool, StepRules rules)
+    : id_(id), request_(request), spec_hash_(spec_hash), keeps_finals_(rules.keeps_finals),
+      steps_(ChunkSteps::make(request, pool, this, rules)) {}
+
+Operation::~Operation() { steps_->cancel(); }
+
+std::vector<PeerId> Operation::partners() const {
+    std::vector<PeerId> peers(partners_.size());
+    std::ranges::transform(partners_, peers.begin(), &Partner::peer);
+    return peers;
 }
 
-Operation::~Operation() {
-    if (device_) device_->cancel();
+void Operation::use_link(Link &link) {
+    Partner &partner = partners_.at(partner_of(link.other()));
+    partner.local = link.local();
+    partner.guarded = link.guarded();
+    link.add_producer(this);
 }
 
-void Operation::use_device(BufferPool &pool, bool saves) {
-    if (request_.device) device_ = std::make_shared<DeviceSteps>(request_, pool, saves && !request_.expendable);
+void Operation::posted_at(Link &link) {
+    const auto partner = std::ranges::find(partners_, link.other(), &Partner::peer);
+    if (partner != partners_.end() && !std::exchange(partner->posted, true)) link.eager_credit().give_back(partner->eager_bytes);
+}
+
+Received Operation::receive(const Arrival &arrival) {
+    request_.rx_bytes += wire::kFrameHeaderBytes + arrival.header.bytes;
+    return !take(arrival) ? Received::damaged : finished() ? Received::last : Received::part;
+}
+
+void Operation::address(OutFrame &frame, wire::FrameKind kind, std::size_t hop, std::size_t index, std::size_t aux) const {
+    frame.header.kind = kind;
+    frame.header.hop = static_cast<std::uint16_t>(hop);
+    frame.header.epoch = id_.epoch.value;
+    frame.header.tag = id_.tag.value;
+    frame.header.seq = id_.seq;
+    frame.header.index = static_cast<std::uint32_t>(index);
+    frame.header.aux = static_cast<std::uint32_t>(aux);
+    frame.header.offset = spec_hash_;
+}
+
+bool Operation::hand_over(Link &link, std::size_t partner, Payload &payload, OutFrame &frame, std::size_t chunk, bool keeps) {
+    Partner &to = partners_[partner];
+    const wire::FrameHeader &header = payload.frame.header;
+    if (!to.posted) {
+        if (!link.eager_credit().take(header.bytes, link.eager_budget())) return false;
+        to.eager_bytes += header.bytes;
+    }
+    const Source source{payload.frame.keep && !keeps ? Source::Memory::gone : payload.memory, payload.frame.payload};
+    if (sent_.empty()) sent_.reserve(partners_.size());
+    sent_.push_back({to.peer, header.kind, header.hop, header.index, header.aux, header.bytes, chunk, source,
+                     keeps ? payload.frame.keep : nullptr});
+    request_.tx_bytes += wire::kFrameHeaderBytes + header.bytes;
+    frame = std::move(payload.frame);
+    return true;
+}
+
+Source Operation::source(PeerId to, const wire::FrameHeader &header) const {
+    const auto sent = std::ranges::find_if(sent_, [&](const SentFrame &frame) {
+        return frame.to == to && frame.kind == header.kind && frame.hop == header.hop && frame.index == header.index &&
+               frame.aux == header.aux && frame.bytes == header.bytes;
+    });
+    if (sent == sent_.end()) return {};
+    // A final chunk can have overwritten the memory of a contribution. It shows that the contribution has been received.
+    const bool is_outdated = header.kind == wire::FrameKind::reduce_chunk && sent->source.is_callers() &&
+                             (marks_[sent->chunk] & (kStoring | kFinal)) != 0;
+    return is_outdated ? Source{} : sent->source;
+}
+
+void Operation::record_finals() {
+    if (!keeps_finals_) {
+        if (finished()) request_.finals = {{0, spec().count, request_.world}};
+        return;
+    }
+    op::FinalRanges finals = std::move(request_.finals);
+    for (std::size_t chunk = 0; chunk < marks_.size(); ++chunk) {
+        if (marks_[chunk] & kFinal) finals.push_back(range_of(chunk));
+    }
+    request_.finals = collective::joined(std::move(finals));
 }
 
 void Operation::suspend_for_repair() {
-    if (request_.device)
-        request_.device->put_back();
-    else
-        request_.undo.put_back();
-    request_.finals.clear();
+    if (!keeps_finals_) return start_over();
+    steps_->drain();  // No chunk becomes final after it was recorded.
+    record_finals();
+    steps_->put_back([this](std::size_t chunk) { return (marks_[chunk] & kFinal) != 0; });
 }
 
 void Operation::start_over() {
-    if (device_) device_->finish();
-    Operation::suspend_for_repair();
-}
-
-const std::byte *Operation::input_of(op::Span span, Buffer &held, BufferPool &pool) const {
-    if (!request_.makes_input()) return request_.input(span.begin);
-    held = pool.get(request_.in_bytes(span.count));
-    request_.streams->read(span, reinterpret_cast<float *>(held.get()));
-    return held.get();
-}
-
-void Operation::round_streamed(op::Rounding step, op::Span span, std::byte *packed) const {
-    alignas(64) float made[kernel::kRoundedPiece], lost[kernel::kRoundedPiece];
-    for (std::size_t i = 0; i < span.count; i += kernel::kRoundedPiece) {
-        const op::Span piece{span.begin + i, std::min(kernel::kRoundedPiece, span.count - i)};
-        std::byte *const at = packed + kernel::packed_bytes(spec().quantization, spec().type, i);
-        if (request_.makes_input()) request_.streams->read(piece, made);
-        const void *const own = request_.makes_input() ? static_cast<const void *>(made) : request_.input(piece.begin);
-        kernel::Feedback feedback = request_.feedback(piece.begin);
-        if (feedback && request_.streams->will_round_again(step, piece, step == op::Rounding::start ? nullptr : at))
-            feedback.lost = lost;
-        kernel::round_piece(step, spec().quantization, spec().op, at, own, piece.count, request_.world, feedback);
-    }
-}
-
-const std::byte *Operation::store_packed(op::Span span, const std::byte *packed) const {
-    if (request_.streams) return request_.streams->arrived_packed(span, packed);
-    kernel::dequantize_output(spec().quantization, spec().type, request_.output(span.begin), packed, span.count);
-    return nullptr;
-}
-
-void Operation::copy_input(BufferPool &pool, const std::function<void(const Buffer &)> &ready) {
-    if (device_) return device_->read_input({0, spec().count}, ready);
-    Buffer input;
-    if (request_.makes_input()) {
-        input_of({0, spec().count}, input, pool);
-    } else {
-        input = pool.get(request_.bytes());
-        request_.send.copy_to(input.get(), 0, request_.bytes());
-    }
-    ready(input);
-}
-
-void Operation::place_own(OutFrame &frame, op::Span span, std::size_t bytes, BufferPool &pool) const {
-    frame.header.bytes = static_cast<std::uint32_t>(bytes);
-    frame.planes = planes(spec().type);
-    frame.keep = quantized() || request_.makes_input() ? pool.get(bytes) : nullptr;
-    frame.payload = frame.keep ? frame.keep.get() : request_.input(span.begin);
-    frame.owner = frame.keep ? nullptr : this;
-}
-
-/// Returns the checksum of the payload. `room` is null if that is the input itself. Any thread.
-std::uint64_t Operation::make_own(op::Span span, std::byte *room, std::size_t bytes, wire::FrameKind kind) const {
-    if (!room) return checksum(request_.input(span.begin), bytes, kind);
-    if (!quantized())
-        request_.streams->read(span, reinterpret_cast<float *>(room));
-    else if (request_.streams)
-        round_streamed(op::Rounding::start, span, room);
-    else
-        kernel::quantize_input(spec().quantization, spec().type, room, request_.input(span.begin), span.count,
-                               request_.feedback(span.begin));
-    return checksum(room, bytes, kind);
-}
-
-void Operation::fill_from_own(OutFrame &frame, op::Span span, std::size_t bytes, BufferPool &pool) const {
-    place_own(frame, span, bytes, pool);
-    work.here([&] { frame.header.checksum = make_own(span, frame.keep.get(), bytes, frame.header.kind); });
-}
-
-void Operation::plan_from_own(OutFrame &frame, op::Span span, std::size_t bytes, BufferPool &pool) const {
-    if (!work.defers()) return fill_from_own(frame, span, bytes, pool);
-    place_own(frame, span, bytes, pool);
-    frame.owner = this;
-    frame.make = [this, span, room = frame.keep.get(), bytes, kind = frame.header.kind] {
-        return make_own(span, room, bytes, kind);
-    };
-}
-
-void Operation::store_own_chunk(const OutFrame &frame, op::Span span) {
-    if (quantized()) {
-        if (request_.overwrites(span)) request_.save(span);
-        kernel::dequantize_output(spec().quantization, spec().type, request_.output(span.begin), frame.payload, span.count);
-    } else if (!request_.in_place()) {
-        request_.store(span, frame.payload);
-    }
-}
-
-void Operation::store_received(op::Span span, const std::byte *payload) {
-    if (quantized())
-        kernel::dequantize_output(spec().quantization, spec().type, request_.output(span.begin), payload, span.count);
-    else if (payload != request_.output(span.begin))
-        request_.store(span, payload);  // it arrived before the operation was posted
+    steps_->drain();
+    steps_->put_back([](std::size_t /*chunk*/) { return false; });
+    request_.finals.clear();
 }
 
 }  // namespace pccl::peer

@@ -94,6 +94,8 @@ struct ReduceRequest {
     const std::byte *input(std::size_t element) const { return send.read(in_bytes(element - inputs().begin)); }
     const std::byte *result(std::size_t element) const { return recv.read(in_bytes(element - outputs().begin)); }
     std::byte *output(std::size_t element) const { return recv.write(in_bytes(element - outputs().begin)); }
+    /// True if the receive buffer has a place for this span.
+    bool holds_result(op::Span span) const { return span.begin - outputs().begin < outputs().count; }
     /// Writes a span of the result.
     void store(op::Span span, const std::byte *values) const {
         recv.copy_from(in_bytes(span.begin - outputs().begin), values, in_bytes(span.count));

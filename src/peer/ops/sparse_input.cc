@@ -6,6 +6,8 @@
 #include <cmath>
 
 #include "kernel/largest.h"
+#include "peer/ops/request.h"
+#include "peer/ops/sparse_device.h"
 
 namespace pccl::peer {
 
@@ -87,6 +89,17 @@ void SparseInput::write_residual() const {
             buffers_.residual[at] -= entries.values[i];
         }
     }
+}
+
+bool store_sparse_result(const ReduceRequest &request, op::Span span, std::span<const std::byte> packed) {
+    const op::SparseValues format = op::result_format(request.spec.sparse.values);
+    if (request.streams) return request.streams->arrived_sparse(format, span, packed);
+    if (request.sparse_on_device) return request.sparse_on_device->take_result(format, packed, span);
+    return kernel::expand_sparse(format, packed, span.count, reinterpret_cast<float *>(request.output(span.begin)));
+}
+
+void forget_sparse_results(const ReduceRequest &request) {
+    if (request.sparse_on_device) request.sparse_on_device->forget_results();
 }
 
 }  // namespace pccl::peer

@@ -52,4 +52,11 @@ private:
     std::string refusal_;
 };
 
+struct ReduceRequest;
+
+/// Gives the packed result of some elements to whatever takes it for this request. False: it is not well-formed. I/O thread.
+[[nodiscard]] bool store_sparse_result(const ReduceRequest &request, op::Span span, std::span<const std::byte> packed);
+/// The operation begins, or begins again after a loss. I/O thread.
+void forget_sparse_results(const ReduceRequest &request);
+
 }  // namespace pccl::peer

@@ -4,9 +4,7 @@
 #include <algorithm>
 #include <cstring>
 
-#include "kernel/hash.h"
 #include "kernel/sparse.h"
-#include "peer/ops/sparse_device.h"
 #include "peer/ops/sparse_input.h"
 
 namespace pccl::peer {
@@ -19,14 +17,17 @@ static_assert(collective::SparsePlan::kMostChunks * kernel::kMostSparseBytes <= 
 
 SparseOp::SparseOp(OpId id, ReduceRequest &request, std::uint64_t spec_hash, const std::vector<PeerId> &ring, std::size_t rank,
                    bool full_mesh, BufferPool &pool, LinkTable &links)
-    : Operation(id, request, spec_hash, ring), rank_(rank), plan_(request.spec.count, ring.size()), full_mesh_(full_mesh),
-      pool_(pool), links_(links), members_(ring.size()), arrived_(plan_.pieces() * ring.size()), final_(plan_.pieces()) {
+    : Operation(id, request, spec_hash, pool, {}), ring_(ring), rank_(rank), plan_(request.spec.count, ring.size()),
+      full_mesh_(full_mesh), pool_(pool), links_(links), members_(ring.size()), arrived_(plan_.pieces() * ring.size()),
+      final_(plan_.pieces()) {
     own_.resize((plan_.pieces() + ring.size() - 1 - rank) / ring.size());
     request_.world = static_cast<std::uint32_t>(ring.size());
     request_.algorithm = full_mesh ? op::Algorithm::one_hop : op::Algorithm::ring;
     request_.chunk_elements = plan_.chunks_of_piece() * op::kSparseChunk;
-    request_.reduced_on_device = false;
-    if (request_.sparse_on_device) request_.sparse_on_device->forget_results();
+    for (std::size_t other = after(rank); other != rank; other = after(other)) {
+        if (full_mesh || other == after(rank) || other == before(rank)) add_partner(ring[other]);
+    }
+    forget_sparse_results(request_);
     for (std::size_t piece = 0; ring.size() == 1 && piece < plan_.pieces(); ++piece)
         merge(piece);
 }
@@ -58,17 +59,17 @@ const char *SparseOp::contribution_reject_reason(const FrameHeader &header) cons
     return arrived_[piece_of(header) * ring_.size() + header.hop] ? "entries that it sent before" : nullptr;
 }
 
-Received SparseOp::receive(const FrameHeader &header, std::byte *payload, const Buffer &keep) {
-    request_.rx_bytes += wire::kFrameHeaderBytes + header.bytes;
-    const std::size_t piece = piece_of(header), next = after(rank_);
+bool SparseOp::take(const Arrival &arrival) {
+    const FrameHeader &header = arrival.header;
+    const std::size_t piece = piece_of(header);
     if (header.kind == FrameKind::gather_chunk) {
-        if (!full_mesh_ && next != header.hop) send(next, header, keep);
-        take_result(piece, {payload, header.bytes}, ring_[header.hop]);
+        if (!full_mesh_ && after(rank_) != header.hop) pass_on(arrival);
+        take_result(piece, {arrival.bytes, header.bytes}, ring_[header.hop]);
     } else {
         arrived_[piece * ring_.size() + header.hop] = true;
-        header.block() == rank_ ? take_contribution(header, keep) : send(next, header, keep);
+        header.block() == rank_ ? take_contribution(header, arrival.keep) : pass_on(arrival);
     }
-    return finished() ? Received::last : Received::part;
+    return true;
 }
 
 void SparseOp::take_contribution(const FrameHeader &header, const Buffer &keep) {
@@ -95,24 +96,18 @@ void SparseOp::merge(std::size_t piece) {
         return;
     }
     own.contributions.clear();
-    own.result = {pool_.get(merged.size()), merged.size()};
-    std::memcpy(own.result.bytes.get(), merged.data(), merged.size());
+    own.is_merged = true;
+    const Buffer result = pool_.get(merged.size());
+    std::memcpy(result.get(), merged.data(), merged.size());
     take_result(piece, merged, ring_[rank_]);
-    const FrameHeader header = own_header(FrameKind::gather_chunk, piece, merged);
+    const Payload payload = own_payload(FrameKind::gather_chunk, piece, {result.get(), merged.size()}, result);
     for (std::size_t r = after(rank_); r != rank_; r = full_mesh_ ? after(r) : rank_)
-        send(r, header, own.result.bytes);
+        members_[r].outbox.push_back(payload);
     news_for_all_ = true;
 }
 
 void SparseOp::take_result(std::size_t piece, std::span<const std::byte> packed, PeerId from) {
-    const Span span = plan_.elements(piece);
-    const op::SparseValues format = op::result_format(spec().sparse.values);
-    const auto expand = [&] {
-        if (request_.streams) return request_.streams->arrived_sparse(format, span, packed);
-        if (request_.sparse_on_device) return request_.sparse_on_device->take_result(format, packed, span);
-        return kernel::expand_sparse(format, packed, span.count, reinterpret_cast<float *>(request_.output(span.begin)));
-    };
-    if (!expand()) {
+    if (!store_sparse_result(request_, plan_.elements(piece), packed)) {
         broken = to_string(from) + " sent a result that is not well-formed";
         return;
     }
@@ -128,7 +123,7 @@ std::vector<PeerId> SparseOp::waits_for() const {
     for (std::size_t piece = 0; piece < plan_.pieces(); ++piece) {
         if (!final_[piece]) missing[plan_.owner(piece)] = true;
     }
-    const auto next = std::ranges::find_if(own_, [](const OwnPiece &own) { return !own.result.bytes; });
+    const auto next = std::ranges::find_if(own_, [](const OwnPiece &own) { return !own.is_merged; });
     const std::size_t piece = static_cast<std::size_t>(next - own_.begin()) * ring_.size() + rank_;
     std::vector<PeerId> peers;
     for (std::size_t r = 0; r < ring_.size(); ++r) {
@@ -139,23 +134,18 @@ std::vector<PeerId> SparseOp::waits_for() const {
 
 // ------------------------------------------------------------------------------------------------------------------- sending --
 
-FrameHeader SparseOp::own_header(FrameKind kind, std::size_t piece, std::span<const std::byte> payload) const {
-    FrameHeader header = this->header(kind);
-    header.hop = static_cast<std::uint16_t>(rank_);
-    header.index = static_cast<std::uint32_t>(plan_.owner(piece));
-    header.aux = static_cast<std::uint32_t>(piece / ring_.size());
-    header.bytes = static_cast<std::uint32_t>(payload.size());
-    header.checksum = kernel::checksum(payload.data(), payload.size());
-    return header;
+Payload SparseOp::own_payload(FrameKind kind, std::size_t piece, std::span<const std::byte> bytes, const Buffer &keep) const {
+    Payload payload = steps_->as_made(bytes, keep);
+    address(payload.frame, kind, rank_, plan_.owner(piece), piece / ring_.size());
+    return payload;
 }
 
-/// A result, or a frame of another member that this one passes on.
-void SparseOp::send(std::size_t to, const FrameHeader &header, const Buffer &keep) {
-    OutFrame &frame = members_[to].outbox.emplace_back();
-    frame.header = header;
-    frame.header.planes = 0;
-    frame.payload = keep.get();
-    frame.keep = keep;
+/// Sends the frame of another member on along the ring.
+void SparseOp::pass_on(const Arrival &arrival) {
+    OutFrame &frame = members_[after(rank_)].outbox.emplace_back().frame;
+    frame.header = arrival.header;
+    frame.payload = arrival.keep.get();
+    frame.keep = arrival.keep;
     frame.planes = 1;
 }
 
@@ -169,44 +159,18 @@ bool SparseOp::skip_to_next(std::size_t to) {
 }
 
 bool SparseOp::produce(Link &link, OutFrame &frame) {
-    const std::size_t to = rank_of(link.other());
+    const auto to = static_cast<std::size_t>(std::ranges::find(ring_, link.other()) - ring_.begin());
     if (to >= ring_.size() || (!full_mesh_ && to != after(rank_))) return false;
     Member &member = members_[to];
-    const bool ready = !member.outbox.empty();
-    if (!ready && !skip_to_next(to)) return false;
-    const auto entries = ready ? std::span<const std::byte>() : own_entries(member.next);
-    const std::size_t bytes = ready ? member.outbox.front().header.bytes : entries.size();
-    if (!member.partner.admit(link, bytes)) return false;
-    if (ready) {
-        frame = std::move(member.outbox.front());
-        member.outbox.pop_front();
-    } else {
-        frame = {};
-        frame.header = own_header(FrameKind::reduce_chunk, member.next++, entries);
-        frame.payload = entries.data();
-        frame.owner = this;
-        frame.planes = 1;
+    if (member.outbox.empty()) {
+        if (!skip_to_next(to)) return false;
+        member.outbox.push_back(own_payload(FrameKind::reduce_chunk, member.next, own_entries(member.next), nullptr));
+        ++member.next;
     }
-    request_.tx_bytes += wire::kFrameHeaderBytes + bytes;
+    Payload &next = member.outbox.front();
+    if (!hand_over(link, partner_of(link.other()), next, frame, kNoChunk, next.frame.header.hop == rank_)) return false;
+    member.outbox.pop_front();
     return true;
-}
-
-Source SparseOp::source(PeerId to, const FrameHeader &sent) const {
-    const std::size_t other = rank_of(to), piece = piece_of(sent);
-    if (other >= ring_.size() || sent.block() >= ring_.size() || piece >= plan_.pieces()) return {};
-    if (sent.hop != rank_) return full_mesh_ ? Source{} : Source{Source::Memory::gone};
-    if (sent.kind == FrameKind::gather_chunk) {
-        const bool was_sent = sent.block() == rank_ && own_[sent.chunk()].result.size == sent.bytes;
-        return was_sent ? Source{Source::Memory::library, own_[sent.chunk()].result.bytes.get()} : Source{};
-    }
-    const auto entries = own_entries(piece);
-    const bool was_sent = sent.kind == FrameKind::reduce_chunk && piece < members_[other].next && entries.size() == sent.bytes;
-    return was_sent ? Source{Source::Memory::library, entries.data()} : Source{};
-}
-
-void SparseOp::posted_at(Link &link) {
-    const std::size_t rank = rank_of(link.other());
-    if (rank < members_.size()) members_[rank].partner.posted(link);
 }
 
 bool SparseOp::wake_senders(Link &from) {

@@ -27,33 +27,30 @@ public:
 
     const char *reject_reason(PeerId from, const wire::FrameHeader &header) const override;
     Intake prepare_receive(const wire::FrameHeader &header) override { return Intake::take(pool_.get(header.bytes)); }
-    Received receive(const wire::FrameHeader &header, std::byte *payload, const Buffer &keep) override;
-    Source source(PeerId to, const wire::FrameHeader &sent) const override;
     bool produce(Link &link, OutFrame &frame) override;
     bool finished() const override { return finals_ == plan_.pieces(); }
     std::vector<PeerId> waits_for() const override;
     /// A repair merges all pieces again: that sends fewer bytes than to pass on dense results.
     void record_finals() override {}
-    void posted_at(Link &link) override;
     bool wake_senders(Link &from) override;
 
 private:
-    struct Payload {
+    struct Entries {
         Buffer bytes;
         std::size_t size = 0;
     };
     /// A piece that this member owns.
     struct OwnPiece {
-        std::vector<Payload> contributions;  ///< by rank; empty after the merge
+        std::vector<Entries> contributions;  ///< by rank; empty after the merge
         std::size_t arrived = 0;
-        Payload result;
+        bool is_merged = false;
     };
     struct Member {
-        std::deque<OutFrame> outbox;  ///< results, and frames that this member passes on
-        std::size_t next = 0;         ///< contributions to pieces below this one have been sent
-        Partner partner;
+        std::deque<Payload> outbox;  ///< results, and frames that this member passes on
+        std::size_t next = 0;        ///< contributions to pieces below this one have been sent
     };
 
+    bool take(const Arrival &arrival) override;
     std::size_t after(std::size_t rank) const { return (rank + 1) % ring_.size(); }
     std::size_t before(std::size_t rank) const { return (rank + ring_.size() - 1) % ring_.size(); }
     std::size_t piece_of(const wire::FrameHeader &header) const { return header.chunk() * ring_.size() + header.block(); }
@@ -62,10 +59,11 @@ private:
     void take_contribution(const wire::FrameHeader &header, const Buffer &keep);
     void merge(std::size_t piece);
     void take_result(std::size_t piece, std::span<const std::byte> packed, PeerId from);
-    void send(std::size_t to, const wire::FrameHeader &header, const Buffer &keep);
-    wire::FrameHeader own_header(wire::FrameKind kind, std::size_t piece, std::span<const std::byte> payload) const;
+    void pass_on(const Arrival &arrival);
+    Payload own_payload(wire::FrameKind kind, std::size_t piece, std::span<const std::byte> bytes, const Buffer &keep) const;
     bool skip_to_next(std::size_t to);
 
+    const std::vector<PeerId> ring_;  ///< the members by rank
     std::size_t rank_;
     collective::SparsePlan plan_;
     const bool full_mesh_;
