@@ -5,8 +5,9 @@
 
 A figure is Gloo's time over PCCL's: the median over turns in the same processes. The worst rows come first.
 The network "host" uses shared memory, "plain" uses TCP between hosts, and "tls" encrypts that. Gloo always uses plain TCP.
-"Cipher" is the backend's plain time plus that of AES-128-GCM for the same bytes, over its time with TLS.
+"Of plain" is the backend's time without encryption over its time with it.
 "Bare ring" is the time of bare_ring over the backend's, if `make bench` has built it.
+With --pause-ms, every call follows a pause in which the threads fall asleep, as they do between the calls of a training.
 """
 
 from __future__ import annotations
@@ -18,10 +19,10 @@ import json
 import os
 import pathlib
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Callable
 from typing import Any
 
 import contestants
@@ -63,8 +64,29 @@ def join(masters: list[str], ranks: int) -> dict[str, Any]:
     return {"backend": dist.new_group(backend="pccl"), "Python": comm, "C": CInterface(masters[1], ranks)}
 
 
+def time_turn(call: Callable[[], object], repeats: int, pause_s: float) -> float:
+    """Returns the mean time of a call. All ranks end a pause at the same moment, because they share one clock."""
+    import torch
+    import torch.distributed as dist
+
+    if not pause_s:
+        start = time.perf_counter()
+        for _ in range(repeats):
+            call()
+        return (time.perf_counter() - start) / repeats
+    took = torch.zeros(repeats)
+    for repeat in range(repeats):
+        now = torch.tensor(time.monotonic(), dtype=torch.float64)
+        dist.all_reduce(now, dist.ReduceOp.MAX)
+        start = float(now) + pause_s
+        time.sleep(max(0.0, start - time.monotonic()))
+        call()
+        took[repeat] = time.monotonic() - start
+    return float(took.mean())
+
+
 def time_case(buffers: Any, groups: dict[str, dict[str, Any]], options: argparse.Namespace) -> Row:
-    """Returns the times of all turns for each way, and the bytes that all ranks have sent in one call."""
+    """Returns the times of all turns for each way."""
     import every_call_ways as ways
     import torch
     import torch.distributed as dist
@@ -80,17 +102,11 @@ def time_case(buffers: Any, groups: dict[str, dict[str, Any]], options: argparse
     for _, (way, call) in itertools.product(range(1 + options.turns), calls.items()):
         buffers.whole.copy_(values)
         dist.barrier()
-        start = time.perf_counter()
-        for _ in range(repeats):
-            call()
-        times[way].append((time.perf_counter() - start) / repeats)
+        times[way].append(time_turn(call, repeats, options.pause_ms / 1e3))
         dist.barrier()
     slowest = torch.tensor(list(times.values()))[:, 1:].contiguous()
     dist.all_reduce(slowest, dist.ReduceOp.MAX)
-    counted = ways.through_python(buffers, groups["tls"]["Python"]) if "tls" in groups else None
-    sent = torch.tensor(counted().tx_bytes if counted else 0)
-    dist.all_reduce(sent)
-    return {"times": dict(zip(times, slowest.tolist(), strict=True)), "sent": int(sent)}
+    return {"times": dict(zip(times, slowest.tolist(), strict=True))}
 
 
 def measure(options: argparse.Namespace) -> None:
@@ -143,11 +159,6 @@ def run_ranks(ranks: int, networks: list[str]) -> list[Row]:
         return [json.loads(line) for line in children[0].text().splitlines() if line.startswith("{")]
 
 
-def cipher_bytes_per_s() -> float:
-    command = ["openssl", "speed", "-seconds", "1", "-bytes", "16384", "-evp", "aes-128-gcm"]
-    return 1e3 * float(subprocess.run(command, check=True, capture_output=True, text=True).stdout.split()[-1].rstrip("k"))
-
-
 def bare_ring_s(row: Row) -> float | None:
     if (row["collective"], row["type"]) != ("all_reduce", "float32") or not row["in_place"] or not BARE_RING.exists():
         return None
@@ -155,7 +166,7 @@ def bare_ring_s(row: Row) -> float | None:
     return float(next(iter(samples.values()))["us"]) / 1e6
 
 
-def line_of(row: Row, network: str, cipher_rate: float) -> tuple[float, str]:
+def line_of(row: Row, network: str) -> tuple[float, str]:
     """Returns the worst figure of a case on one network, and its line of the table."""
 
     def ratio(over: list[float], way: str) -> float:
@@ -164,9 +175,8 @@ def line_of(row: Row, network: str, cipher_rate: float) -> tuple[float, str]:
     times: dict[str, list[float]] = row["times"]
     figures = {name: ratio(times["Gloo"], way) for name in INTERFACES if (way := f"{network} {name}") in times}
     cells = [f"{figures[name]:.2f}" if name in figures else "" for name in INTERFACES] + ["", ""]
-    if network == "tls" and row["sent"] and "plain backend" in times:
-        cipher_s = 2 * row["sent"] / cipher_rate / min(row["ranks"], os.process_cpu_count() or 1)
-        cells[-2] = f"{ratio([one + cipher_s for one in times['plain backend']], 'tls backend'):.2f}"
+    if network == "tls" and "plain backend" in times:
+        cells[-2] = f"{ratio(times['plain backend'], 'tls backend'):.2f}"
     if network == "plain" and "plain backend" in times and (bare_s := bare_ring_s(row)):
         cells[-1] = f"{bare_s / statistics.median(times['plain backend']):.2f}"
     call = row["collective"] + (", in place" if row["in_place"] else "")
@@ -184,17 +194,17 @@ def main() -> None:
     parser.add_argument("--networks", nargs="+", choices=["host", "plain", "tls"], default=["host", "plain", "tls"])
     parser.add_argument("--interfaces", nargs="+", choices=INTERFACES, default=INTERFACES)
     parser.add_argument("--turns", type=int, default=5)
+    parser.add_argument("--pause-ms", type=float, default=0, help="before each call")
     options = parser.parse_args()
     if "EVERY_CALL" in os.environ:
         return measure(options)
     lines = []
-    cipher_rate = cipher_bytes_per_s()
     with hosts.made():
         for ranks, placement in itertools.product(options.ranks, (["host"], ["plain", "tls"])):
             networks = [network for network in placement if network in options.networks]
             for row in run_ranks(ranks, networks) if networks else ():
-                lines += [(network == "tls", *line_of(row, network, cipher_rate)) for network in networks]
-    print("| network | ranks | call | type | size | Gloo | backend | Python | C | cipher | bare ring |")
+                lines += [(network == "tls", *line_of(row, network)) for network in networks]
+    print("| network | ranks | call | type | size | Gloo | backend | Python | C | of plain | bare ring |")
     print("|---|---:|---|---|---:|---:|---:|---:|---:|---:|---:|")
     print(*(line for *_, line in sorted(lines)), sep="\n")
 
