@@ -37,7 +37,7 @@ enum class FrameKind : std::uint8_t {
     state_chunk,      ///< the bytes of the chunk
     state_refuse,     ///< the sender does not hold the content (any more)
     direct_chunk,     ///< a piece of what the member with rank `index` sends to the receiver alone
-    reduce_credit,    ///< contributions to chunks below chunk() of the sender's block may be sent
+    reduce_credit,    ///< contributions to chunks below chunk() may be sent
     post_offer,     ///< offers message() of message_bytes() in chunks of `aux` bytes; payload: all of it, if it is small. `hop`:
                     ///< 1 if it is for a receive, 0 if it is for the mailbox
     post_grant,     ///< the receiver has a place for message()
@@ -67,7 +67,7 @@ struct FrameHeader {
     std::uint32_t magic = kFrameMagic;
     FrameKind kind{};
     std::uint8_t planes = 0;  ///< 0: the payload is not compressed. Otherwise the size of its elements: 1, 2, 4 or 8
-    std::uint16_t hop = 0;    ///< chunk: number of members that it passed before the sender; one-hop: the sender's rank
+    std::uint16_t hop = 0;    ///< chunk: number of members that it passed before the sender; no ring: the sender's rank
     std::uint64_t epoch = 0;  ///< see op(), sync(), round() and message()
     std::uint64_t tag = 0;
     std::uint32_t seq = 0;
@@ -81,7 +81,7 @@ struct FrameHeader {
     // Frames of an operation.
     OpId op() const { return {ViewNumber{epoch}, Tag{tag}, seq}; }
     std::uint64_t spec_hash() const { return offset; }  ///< of a chunk: the hash of the sender's OperationSpec
-    std::uint32_t block() const { return index; }       ///< of a chunk in a ring or a one-hop
+    std::uint32_t block() const { return index; }       ///< of a chunk in a ring
     std::uint32_t chunk() const { return aux; }         ///< of a block, a tensor or a message
     // State frames.
     std::uint64_t sync() const { return epoch; }

@@ -6,6 +6,6 @@
 namespace pccl::wire {
 
 inline constexpr std::uint32_t kMagic = 0x4c434350;  // "PCCL"
-inline constexpr std::uint16_t kVersion = 27;
+inline constexpr std::uint16_t kVersion = 28;
 
 }  // namespace pccl::wire
