@@ -25,8 +25,9 @@ public:
     void fail() { state_ = Opened::State::failed; }
 
     StreamResult readv(std::span<const iovec> parts, Memory memory) override;
-    bool buffered() const override { return kept_begin_ < kept_.size() || opener_->buffered() > 0; }
-    bool drained() const override { return emptied_ && !is_over() && !buffered(); }
+    /// A bad record, or the last one, can follow a good one in the same read. The socket does not report it again.
+    bool buffered() const override { return is_over() || kept_begin_ < kept_.size() || opener_->buffered() > 0; }
+    bool drained() const override { return emptied_ && !buffered(); }
     std::string read_failure() const override { return opener_->why(); }
 
 private:

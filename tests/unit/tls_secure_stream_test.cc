@@ -130,6 +130,15 @@ TEST_P(SecureStreamTest, FailsForBytesThatAreNotItsOwn) {
     }
 }
 
+TEST_P(SecureStreamTest, BadRecordBehindAGoodOneIsReported) {
+    shake();
+    ASSERT_TRUE(here.write(pattern(5)).done());
+    ASSERT_EQ(::write(here_fd.get(), pattern(200).data(), 200), 200);
+    ASSERT_EQ(there.read(buffer).bytes, 5u);
+    EXPECT_TRUE(there.buffered()) << "the socket is empty, so its reader would wait";
+    EXPECT_EQ(there.read(buffer).error, EPROTO);
+}
+
 TEST_P(SecureStreamTest, SurvivesMemoryThatCannotBeAccessed) {
     shake();
     constexpr std::size_t kPages = 1 << 16;
