@@ -29,9 +29,9 @@ TEST(Preamble, IsReadWithoutTheRestOfTheMessage) {
 
 TEST(Preamble, IsFoundWithAndWithoutAChannel) {
     EXPECT_EQ(version_of_stream(from_hex("2e000000 00 5043434c 0600")), 6);
-    const Bytes in_channel = from_hex("5f000000 f2 01000000 56000000 00 5043434c 1b00");
+    const Bytes in_channel = from_hex("5f000000 f2 01000000 56000000 00 5043434c 1c00");
     EXPECT_EQ(in_channel, worked_example("preamble"));
-    EXPECT_EQ(version_of_stream(in_channel), 27);
+    EXPECT_EQ(version_of_stream(in_channel), 28);
     for (std::size_t size = 0; size < in_channel.size(); ++size)
         EXPECT_FALSE(version_of_stream(std::span(in_channel).first(size))) << size;
 }
