@@ -255,9 +255,12 @@ std::size_t one_owner_bytes(std::size_t members, const Path &path) {
     return frames_cost_most ? std::max(kOneOwnerBytes, kFastOwnerBytes / members) : kOneOwnerBytes;
 }
 
-std::size_t min_chunk_bytes(const Path &path) {
-    if (path.one_host && !is_long(path)) return RingPlan::kMaxChunk;
-    return is_fast(path) ? kCachedChunk / 2 : RingPlan::kMinChunk;
+/// A rooted collective passes each chunk along a chain, which small chunks fill sooner. In the others, all links send from the
+/// beginning, so a small chunk gains less than its frame costs.
+std::size_t min_chunk_bytes(const op::OperationSpec &spec, const Path &path) {
+    if (is_long(path)) return RingPlan::kMinChunk;
+    if (path.one_host) return RingPlan::kMaxChunk;
+    return is_fast(path) || !spec.rooted() ? kCachedChunk / 2 : RingPlan::kMinChunk;
 }
 
 std::size_t max_chunk_bytes(const op::OperationSpec &spec, const Path &path) {
@@ -268,10 +271,12 @@ std::size_t max_chunk_bytes(const op::OperationSpec &spec, const Path &path) {
     return in_bytes ? kMaxQuantizedChunk : RingPlan::kMaxChunk;
 }
 
-/// One chunk is on the wire while the next is added. The rest fills the one-way delay, at the most that one thread can send.
-std::size_t window_bytes(const Path &path) {
+/// A chunk returns after 2(N-1) hops. With one chunk for each hop, a member that loses its core for a moment does not stop the
+/// others. The rest fills the one-way delay, at the most that one thread can send.
+std::size_t window_bytes(const Path &path, std::size_t members) {
     constexpr double kBytesPerUs = 5000;
-    return 2 * kCachedChunk + static_cast<std::size_t>(path.round_trip_us / 2 * kBytesPerUs);
+    constexpr std::size_t kMostHops = 8;  // More chunks would leave the last-level cache.
+    return std::min(2 * (members - 1), kMostHops) * kCachedChunk + static_cast<std::size_t>(path.round_trip_us / 2 * kBytesPerUs);
 }
 
 std::size_t bytes_in_flight(const Path &path) {

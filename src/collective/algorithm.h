@@ -27,7 +27,7 @@ inline constexpr std::size_t kMostDirectNear = 3;
 bool is_long(const Path &path);
 
 /// The window of a ring all-reduce on a path that is not long.
-std::size_t window_bytes(const Path &path);
+std::size_t window_bytes(const Path &path, std::size_t members);
 
 /// With more members, a member would hold too many contributions at once.
 inline constexpr std::size_t kMaxOneHopMembers = 256;
@@ -51,7 +51,7 @@ bool sums_cross(const op::OperationSpec &spec);
 std::size_t one_owner_bytes(std::size_t members, const Path &path);
 
 /// The smallest chunk of a ring whose blocks are larger.
-std::size_t min_chunk_bytes(const Path &path);
+std::size_t min_chunk_bytes(const op::OperationSpec &spec, const Path &path);
 
 /// The largest chunk of a ring, in bytes of input elements. Chunks are smaller over a long path, because the receiver can use a
 /// chunk only when all of it has arrived. On a short path chunks are larger where the wire format takes at most a byte per

@@ -181,9 +181,11 @@ TEST(Algorithm, BytesInFlightFillThePathWithinLimits) {
 }
 
 TEST(Algorithm, WindowFollowsTheRoundTripAndNotTheHost) {
-    EXPECT_EQ(window_bytes({.round_trip_us = 40}), window_bytes({.round_trip_us = 40, .one_host = true}));
+    EXPECT_EQ(window_bytes({.round_trip_us = 40}, 2), window_bytes({.round_trip_us = 40, .one_host = true}, 2));
+    EXPECT_EQ(window_bytes({}, 4), 3 * window_bytes({}, 2));
+    EXPECT_EQ(window_bytes({}, 500), window_bytes({}, 5));
     for (const double us : {20.0, 200.0, 999.0})  // 40 Gbit/s, with a chunk at each end
-        EXPECT_GE(window_bytes({us}), us / 2 * 5000 + 2.0 * static_cast<double>(max_chunk_bytes(floats(1 << 20), {us})));
+        EXPECT_GE(window_bytes({us}, 2), us / 2 * 5000 + 2.0 * static_cast<double>(max_chunk_bytes(floats(1 << 20), {us})));
 }
 
 TEST(Algorithm, ChunksOfCodesAreLargerOnShortPaths) {

@@ -54,7 +54,7 @@ collective::Routes Engine::make_routes(const op::OperationSpec &spec, op::Algori
     }
     const auto blocks =
         collective::one_hop_blocks(spec, ring_, collective::OneHopPlan::kUnit, order_, collective::one_owner_bytes(n, path_));
-    const collective::OneHopPlan plan(spec.collective, blocks, op::size_of(spec.type), collective::min_chunk_bytes(path_));
+    const collective::OneHopPlan plan(spec.collective, blocks, op::size_of(spec.type), collective::min_chunk_bytes(spec, path_));
     const std::size_t elements = plan.max_chunk_elements();
     const std::size_t chunk_bytes =
         spec.quantized() ? kernel::packed_bytes(spec.quantization, spec.type, elements) : elements * op::size_of(spec.type);
@@ -81,9 +81,9 @@ std::unique_ptr<Operation> Engine::make_operation(const OpId &id, ReduceRequest 
         return std::make_unique<RoutedOp>(id, request, spec_hash, ring_, std::move(routes), pool_, links_);
     const auto blocks = collective::blocks_of(request.spec, ring_, op::kQuantBlock, order_);
     const collective::RingPlan plan(request.spec.collective, blocks, op::size_of(request.spec.type), rank_, most,
-                                    std::min(most, collective::min_chunk_bytes(path_)));
+                                    std::min(most, collective::min_chunk_bytes(request.spec, path_)));
     auto op = std::make_unique<RingOp>(id, request, spec_hash, ring_, plan, pool_, collective::bytes_in_flight(path_));
-    if (!collective::is_long(path_)) op->keep_in_cache(collective::window_bytes(path_));
+    if (!collective::is_long(path_)) op->keep_in_cache(collective::window_bytes(path_, n));
     return op;
 }
 
