@@ -22,9 +22,11 @@ namespace {
 constexpr Duration kTick = std::chrono::milliseconds(25);
 
 /// The I/O thread yields for this long before it sleeps while a frame is expected soon: sleeping and waking take longer than most
-/// waits for a frame. Other threads can use the core meanwhile. A thread that computes keeps the core for longer than this, so
-/// then the I/O thread sleeps at once.
+/// waits for a frame. Other threads can use the core meanwhile.
 constexpr Duration kSpinTime = std::chrono::milliseconds(1);
+/// After a yield of this length, the I/O thread sleeps unless it finds work: another thread needs the core for longer than a
+/// wake-up takes, and the system moves that thread to an idle core only if this one does not look busy.
+constexpr Duration kLongYield = std::chrono::microseconds(100);
 
 /// A caller that reads the lanes itself runs the timers and the other sockets at this interval.
 constexpr Duration kLoopInterval = std::chrono::microseconds(500);
@@ -143,7 +145,10 @@ void IoThread::serve_some(std::optional<Time> &idle_since) {
     if (!workers_.active() && std::ranges::any_of(users_, [](User *user) { return user->expects_frame(); })) {
         const Time now = monotonic_now();
         if (!idle_since) idle_since = now;
-        if (now - *idle_since < kSpinTime) return std::this_thread::yield();
+        if (now - *idle_since < kSpinTime) {
+            if (yield() - now > kLongYield) idle_since = now - kSpinTime;
+            return;
+        }
     }
     if (memory_lanes_.sleep()) io_.run_one();
     idle_since.reset();
