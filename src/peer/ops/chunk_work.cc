@@ -28,7 +28,7 @@ void ChunkWork::give(std::function<void()> work, std::function<void()> then) {
     };
     const std::size_t reader = workers_->delivering();  // has just received the chunk
     job->first = reader != Workers::kNone;
-    workers_->give(job->first ? reader : choice_->next(), job);
+    workers_->give(job->first ? reader : workers_->least_busy(choice_->workers(), Workers::kNone), job);
     pending_.splice(pending_.end(), one);
 }
 
