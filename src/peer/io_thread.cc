@@ -126,32 +126,32 @@ bool IoThread::idle() const {
 
 void IoThread::serve() {
     reserve_.reset(new (std::nothrow) std::byte[kReserve]);
-    std::optional<Time> idle_since;
+    std::optional<Time> spin_until;
     LoopTurn::Hold turn = turn_.take();
     guarded([this] { tick(); });
     while (!io_.stopped()) {
         guarded([&] {
-            serve_some(idle_since);
+            serve_some(spin_until);
             if (rests_) turn_.rest(turn, [this] { return io_.poll() > 0 || memory_lanes_.poll() || io_.stopped(); });
             rests_ = false;  // callers that ran the loop have set it, too
         });
     }
 }
 
-void IoThread::serve_some(std::optional<Time> &idle_since) {
+void IoThread::serve_some(std::optional<Time> &spin_until) {
     memory_lanes_.wake();
     const bool moved = memory_lanes_.poll();  // busy lanes must not keep timers and sockets waiting
-    if (io_.poll() > 0 || moved) return idle_since.reset();
+    if (io_.poll() > 0 || moved) return spin_until.reset();
     if (!workers_.active() && std::ranges::any_of(users_, [](User *user) { return user->expects_frame(); })) {
         const Time now = monotonic_now();
-        if (!idle_since) idle_since = now;
-        if (now - *idle_since < kSpinTime) {
-            if (yield() - now > kLongYield) idle_since = now - kSpinTime;
+        if (!spin_until) spin_until = now + kSpinTime;
+        if (now < *spin_until) {
+            if (yield() - now > kLongYield) spin_until = now;
             return;
         }
     }
     if (memory_lanes_.sleep()) io_.run_one();
-    idle_since.reset();
+    spin_until.reset();
 }
 
 /// Both return true if something has happened.

@@ -91,7 +91,7 @@ private:
     static constexpr Duration kLongestStay = std::chrono::milliseconds(20);
 
     void serve();
-    void serve_some(std::optional<Time> &idle_since);
+    void serve_some(std::optional<Time> &spin_until);
     bool look_at_lanes(Time now);
     bool look_at_loop(bool waits);
     Time yield();
