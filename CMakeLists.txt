@@ -45,6 +45,10 @@ include(GNUInstallDirs)
 if(NOT DEFINED CMAKE_INSTALL_RPATH)
   set(CMAKE_INSTALL_RPATH "$ORIGIN/../${CMAKE_INSTALL_LIBDIR}:$ORIGIN/..")  # the second is for the Python package
 endif()
+# Programs that contain the library's objects load libpccl_sodium.so through their run path.
+if(CMAKE_SYSTEM_NAME STREQUAL "Linux")
+  list(APPEND CMAKE_BUILD_RPATH "$ORIGIN")
+endif()
 include(cmake/PcclOptions.cmake)
 if(PCCL_PORT_DEPS)
   include(cmake/ports/PcclPort.cmake)

@@ -60,7 +60,7 @@ foreach(library ${PCCL_SYSTEM_LIBRARIES})
 endforeach()
 target_link_libraries(pccl_static INTERFACE $<INSTALL_INTERFACE:Threads::Threads> $<INSTALL_INTERFACE:stdc++> $<INSTALL_INTERFACE:m>)
 
-# A program that contains the library finds libpccl_sodium.so through its run path. This project's own programs have it in their folder.
+# A program that contains the library finds libpccl_sodium.so through its run path.
 set(pc_run_path "")
 if(PCCL_SODIUM_FILE AND LINUX)
   set(pc_run_path " -Wl,-rpath,\${libdir}")

@@ -105,10 +105,10 @@ StreamResult Stream::handshake() {
         if (!got.done()) return got;
         arrived = std::span(chunk).first(got.bytes);
     }
-    shaken_ = true;
     StreamSecurity::Records records = security_->take_records(security_);
     input.begin(std::move(records.opener), security_->take_rest());
     output.begin(std::move(records.sealer));
+    shaken_ = true;
     return flush();
 }
 

@@ -13,7 +13,8 @@ void *load_library(const std::string &name, std::string &why);
 void *function_of(void *library, const char *name);
 /// The file that has this function; "" if it is not known. Not on Windows.
 std::string file_of_code(const void *function);
-/// The folder of the file that has this code, with its last slash; "" if it is not known.
+/// The absolute folder of the file that has this code, with its last slash, as it was when that file was loaded. On Linux it is
+/// "" if the file is the program: others may write to a program's folder, so a program must find libraries through its run path.
 std::string folder_of_this_code();
 
 }  // namespace pccl::sys

@@ -43,7 +43,7 @@ private:
     void replace_key();
 
     const std::uint64_t records_per_key_;
-    Secret secret_;          ///< The next key comes from this secret, which reveals no earlier key.
+    Secret secret_;          ///< The next key comes from this secret.
     Sha256 key_and_mask_{};  ///< The first half is the key. A nonce is the second half, XOR the number of its record.
     std::uint64_t records_ = 0;
 };

@@ -19,7 +19,7 @@ constexpr long kMaxChainBytes = 32 << 10;
 
 std::string_view alpn_of(Kind kind, RecordKind best) {
     if (kind == Kind::control) return kControlName;
-    return best == RecordKind::aegis && sodium() ? kAegisAndLaneNames : kLaneName;
+    return best == RecordKind::aegis && why_no_aegis().empty() ? kAegisAndLaneNames : kLaneName;
 }
 
 int select_alpn(SSL *, const unsigned char **out, unsigned char *out_length, const unsigned char *offered, unsigned int length,

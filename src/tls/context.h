@@ -41,7 +41,7 @@ class Context {
 public:
     /// `identity`: required at an accepting end. A dialling end without one shows no certificate. An accepting end whose `trust`
     /// is empty asks for no certificate.
-    /// `best`: a lane offers and accepts AEGIS records only if this names them and sodium() is available.
+    /// `best`: a lane offers and accepts AEGIS records only if this names them and why_no_aegis() is empty.
     /// Error: pcclInternalError or pcclInvalidArgument with the reason, for example that key and certificate do not match.
     static Result<std::shared_ptr<const Context>> create(Kind kind, const Identity *identity, Trust trust,
                                                          RecordKind best = RecordKind::aegis);

@@ -27,12 +27,11 @@ bool fips_is_in_force() {
 }
 
 void *open_sodium(std::string &why) {
-    void *const library = sys::load_library(sys::folder_of_this_code() + kSodiumFile, why);
-    // A program that was linked with libpccl.a has the library's folder in its run path. Other systems would search the current
-    // folder.
-    if (library != nullptr || !sys::kIsLinux) return library;
-    std::string why_not_on_path;
-    return sys::load_library(kSodiumFile, why_not_on_path);
+    const std::string folder = sys::folder_of_this_code();
+    // Without a folder, Linux searches the program's run path. Other systems would search the current folder.
+    if (!folder.empty() || sys::kIsLinux) return sys::load_library(folder + kSodiumFile, why);
+    why = "the folder of PCCL's library is not known";
+    return nullptr;
 }
 
 template <typename Function> bool find_in_sodium(void *library, const char *name, Function *&function) {
@@ -42,7 +41,6 @@ template <typename Function> bool find_in_sodium(void *library, const char *name
 
 /// Returns the reason of a failure, or "".
 std::string load_sodium(Sodium &functions) {
-    if (fips_is_in_force()) return "OpenSSL's FIPS provider is in force, and FIPS 140 does not approve AEGIS-128L";
     std::string why;
     void *const library = open_sodium(why);
     if (library == nullptr) {
@@ -76,5 +74,9 @@ const LoadedSodium &loaded_sodium() {
 const Sodium *sodium() { return loaded_sodium().why_not.empty() ? &loaded_sodium().functions : nullptr; }
 
 std::string why_no_sodium() { return loaded_sodium().why_not; }
+
+std::string why_no_aegis() {
+    return fips_is_in_force() ? "OpenSSL's FIPS provider is in force, and FIPS 140 does not approve AEGIS-128L" : why_no_sodium();
+}
 
 }  // namespace pccl::tls

@@ -18,11 +18,14 @@ struct Sodium {
                    const unsigned char *k);
 };
 
-/// Null if this process cannot use AEGIS-128L: no libsodium, no AES instructions that libsodium uses, or OpenSSL's FIPS provider
-/// is in force. The first call decides for the life of the process. Any thread.
+/// Null if this process has no libsodium, or no AES instructions that libsodium uses. The first call decides for the life of the
+/// process. Any thread.
 const Sodium *sodium();
 
 /// Why sodium() is null, as a sentence for a user; empty otherwise.
 std::string why_no_sodium();
+
+/// Why new links must not use AEGIS-128L; empty if they can. A program can turn OpenSSL's FIPS provider on at any time.
+std::string why_no_aegis();
 
 }  // namespace pccl::tls

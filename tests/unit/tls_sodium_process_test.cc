@@ -7,6 +7,7 @@
 #include <gtest/gtest.h>
 #include <openssl/evp.h>
 
+#include "system/libraries.h"
 #include "tls/sodium.h"
 
 namespace pccl::tls {
@@ -34,8 +35,9 @@ protected:
     }
 
     static std::string load_with_fips_property() {
+        static_cast<void>(why_no_aegis());  // The program has made a link before it turns the property on.
         EVP_default_properties_enable_fips(nullptr, 1);
-        return sodium() == nullptr ? why_no_sodium() : "loaded";
+        return why_no_aegis();
     }
 };
 
@@ -50,6 +52,9 @@ TEST_F(SodiumDeathTest, OlderCopyInTheProcessStaysSeparate) {
 TEST_F(SodiumDeathTest, IsNotUsedUnderFips) {
     EXPECT_EXIT(end_with(load_with_fips_property()), testing::ExitedWithCode(0), "FIPS provider is in force");
 }
+
+/// The folder of a program can be /tmp, and its caller chooses argv[0].
+TEST(SodiumOfAProgram, IsNotTakenFromItsFolder) { EXPECT_EQ(sys::folder_of_this_code(), ""); }
 
 }  // namespace
 }  // namespace pccl::tls

@@ -72,7 +72,7 @@ int main(int argc, char **argv) {
         static_cast<void>(pcclCommConfigInit(&config));
         if (!master.empty()) config.master_address = master.c_str();
         if (!token_file.empty()) config.token_file = token_file.c_str();
-        bool bad = print_all(check_machine(config, pccl::tls::why_no_sodium()));
+        bool bad = print_all(check_machine(config, pccl::tls::why_no_aegis()));
         const std::vector<Finding> of_gpus = check_gpus();
         bad = print_all(of_gpus) || bad;
         nlohmann::json status;
