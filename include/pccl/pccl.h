@@ -172,7 +172,7 @@ typedef enum pcclCompression_t {
 
 /** The processor that does the arithmetic of an operation on device memory. */
 typedef enum pcclReduceOn_t {
-    pcclReduceOnAuto = 0,  /**< the device if the data is quantized; otherwise the faster one, measured once per process */
+    pcclReduceOnAuto = 0,  /**< the device if the data is quantized; otherwise the host */
     pcclReduceOnHost = 1,  /**< the host */
     pcclReduceOnDevice = 2 /**< the device that holds the buffers */
 } pcclReduceOn_t;

@@ -202,7 +202,7 @@ class ReduceOn(_Enum):
     """The processor that does the arithmetic of an operation on tensors of a device. The bits of the result are the same."""
 
     AUTO = 0
-    """The device if the data is quantized; otherwise the faster one, measured once per process."""
+    """The device if the data is quantized; otherwise the host."""
     HOST = 1
     DEVICE = 2
 

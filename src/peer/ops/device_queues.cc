@@ -2,14 +2,9 @@
 #include "peer/ops/device_queues.h"
 
 #include <algorithm>
-#include <cstring>
 
-#include "base/log.h"
-#include "base/time.h"
 #include "device/allocation.h"
-#include "device/check/first_use.h"
 #include "device/copy.h"
-#include "kernel/reduce.h"
 
 namespace pccl::peer {
 
@@ -69,54 +64,6 @@ void DeviceQueues::close() {
     }
     for (const auto &queue : open)
         (void)queue->queue->drain();  // a failed queue has no work
-}
-
-// ------------------------------------------------------------------------------------------------------------ the faster one --
-
-namespace {
-
-constexpr std::size_t kMeasured = std::size_t{512} << 10;  ///< bytes of a chunk
-constexpr std::size_t kElements = kMeasured / sizeof(float);
-constexpr int kRounds = 8;
-
-template <class Round> Duration time_of(Round &&round) {
-    round();  // the first one also allocates and loads
-    const Time begin = monotonic_now();
-    for (int i = 0; i < kRounds; ++i)
-        round();
-    return monotonic_now() - begin;
-}
-
-bool measure(DeviceQueue &at, PinnedMemory &pinned) {
-    const Buffer chunk = pinned.get(kMeasured), own = pinned.get(kMeasured);
-    const auto unaudited = device::driver()->make_queue(at.device);  // audits would count as the device's time
-    if (!chunk || !own || !unaudited) return false;
-    std::memset(chunk.get(), 0, kMeasured);
-    const kernel::Combine how{op::Type::f32, op::Op::sum, true, true};
-    at.queue->combine(how, at.sum.get(), at.received.get(), at.sum.get(), kElements);  // with a limit, if this length is new
-    if (!at.queue->drain() || !device::kernel_fault(at.device).empty()) return false;
-    device::Queue &queue = **unaudited;
-    const Duration host = time_of([&] {
-        queue.copy(own.get(), at.sum.get(), kMeasured);
-        (void)queue.drain();
-        kernel::combine(how, chunk.get(), chunk.get(), own.get(), kElements);
-    });
-    const Duration device = time_of([&] {
-        queue.copy(at.received.get(), chunk.get(), kMeasured);
-        queue.combine(how, at.sum.get(), at.received.get(), at.sum.get(), kElements);
-        queue.copy(chunk.get(), at.sum.get(), kMeasured);
-        (void)queue.drain();
-    });
-    PCCL_LOG_INFO("sums of device memory: the host takes %s for %d chunks, the device %s", to_string(host).c_str(), kRounds,
-                  to_string(device).c_str());
-    return device < host;
-}
-
-}  // namespace
-
-bool device_combines_faster(DeviceQueue &queue, PinnedMemory &pinned) {
-    static const bool faster = measure(queue, pinned);
-    return faster;
 }
 
 }  // namespace pccl::peer

@@ -60,8 +60,4 @@ private:
     std::vector<std::weak_ptr<DeviceQueue>> all_;
 };
 
-/// Returns the processor that combines unquantized data of this device faster. It is measured once in a process, which takes some
-/// milliseconds. Any thread.
-bool device_combines_faster(DeviceQueue &queue, PinnedMemory &pinned);
-
 }  // namespace pccl::peer

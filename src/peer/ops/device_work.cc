@@ -13,10 +13,9 @@ Status DeviceWork::begin(const std::shared_ptr<DeviceQueues> &queues, Residuals 
     if (!queue) return queue.error();
     const std::shared_ptr<DeviceWork> work(new DeviceWork(queues, *queue, request.use));
     const auto &spec = request.spec;
+    // By default the host adds plain data, because a kernel for each chunk waits behind all other kernels of the device.
     request.reduced_on_device =
-        spec.quantized() || (spec.combines() && spec.type < op::Type::i4 &&
-                             (request.use.reduce_on == ReduceOn::device || (request.use.reduce_on == ReduceOn::automatic &&
-                                                                            device_combines_faster(**queue, queues->pinned()))));
+        spec.quantized() || (spec.combines() && spec.type < op::Type::i4 && request.use.reduce_on == ReduceOn::device);
     PCCL_TRY(work->begin_undo(request));
     if (spec.error_feedback && !request.residual) PCCL_TRY(work->begin_feedback(residuals, tag, request));
     if (request.use.stream) work->queue().wait_for(request.use.stream);

@@ -158,19 +158,6 @@ def test_long_launch_that_fails_or_never_ends_is_an_error(machine, kind, words):
     finish(script(source, env={**machine, **fault(kind, "Outer", FAULT_ABOVE=300)}), limit=90)
 
 
-def test_measurement_of_the_faster_processor_is_audited(machine):
-    source = f"""
-        import sys; sys.path[:0] = {IMPORT_PATH!r}
-        import pccl, pytest, test_cuda
-        (master := pccl.MasterNode("127.0.0.1:0")).run()
-        with master, test_cuda.world(f"127.0.0.1:{{master.port}}", 2) as (member, _):
-            with pytest.raises(pccl.PCCLError, match="cudaErrorLaunchFailure"):
-                member.all_reduce(array := test_cuda.Array(10), array, op="SUM", timeout=10)
-    """
-    _, err = finish(script(source, env={**machine, **fault("fails", "Combine", FAULT_ABOVE=300)}))
-    assert "the kernel combine (length 131072) has failed" in err
-
-
 SUMS = f"""
     import sys; sys.path[:0] = {IMPORT_PATH!r}
     import ctypes, os, pathlib, pccl, test_cuda
