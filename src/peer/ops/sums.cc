@@ -15,8 +15,10 @@ namespace {
 constexpr std::size_t kSumPiece = kernel::kMaxFinish;
 static_assert(kSumPiece % op::kMaxScaleBlock == 0);
 
+constexpr std::size_t kLargestElementBytes = std::ranges::max(op::kTypeTable, {}, &op::TypeRow::bits).bits / 8;
+
 /// The memory for one piece of any type. It is not initialized.
-struct alignas(64) PieceRoom : std::array<std::byte, kSumPiece * sizeof(double)> {};
+struct alignas(64) PieceRoom : std::array<std::byte, kSumPiece * kLargestElementBytes> {};
 
 const Operand &own_of(const Operands &operands) { return *std::ranges::find(operands, true, &Operand::is_own); }
 
