@@ -5,6 +5,8 @@
 // The peers are threads of this process, which shares the simulated device with them.
 #include "harness/device_world.h"
 
+#include <pccl/exchange.h>
+
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
@@ -133,10 +135,6 @@ TEST_F(DeviceReduce, FailedAllocationIsAnErrorOfThatCallOnly) {
 /// Every step of an operation fails once, in turn. The other member loses the operation, and the next call succeeds.
 TEST_F(DeviceReduce, FailedDeviceEndsTheOperationAtAllMembers) {
     join(2);
-    each([&](std::size_t i) {  // the first operation of a process also measures the device, and fails without the others
-        DeviceArray values(kCount, 1);
-        EXPECT_EQ(reduce(i, values.get(), values.get(), sum_of(kCount)).code, pcclSuccess);
-    });
     for (const auto &quantization : {pcclQuantizationOptions_t{}, {pcclUint8, pcclQuantMinMax}}) {
         for (int step = 0; step < 24; step += 3) {
             SCOPED_TRACE("step " + std::to_string(step));
@@ -160,6 +158,28 @@ TEST_F(DeviceReduce, FailedDeviceEndsTheOperationAtAllMembers) {
             });
             EXPECT_EQ(failures, 1);
         }
+    }
+}
+
+/// The root has nothing to receive, so it has finished its part before its device reads the input.
+TEST_F(DeviceReduce, FailedDeviceOfARootEndsTheBroadcast) {
+    join(2);
+    pcclPeerId_t root{};
+    tools::require("pcclGetPeerId", pcclGetPeerId(comms[0].get(), &root));
+    constexpr std::size_t kFew = 1000;
+    for (const auto algorithm : {pcclAlgorithmTree, pcclAlgorithmOneHop, pcclAlgorithmRing}) {
+        SCOPED_TRACE(algorithm);
+        DeviceArray at_root(kFew, 1);
+        std::vector<float> at_other(kFew);
+        pccl_sim_fail_next(pccl_sim_work, 0);
+        each([&](std::size_t i) {
+            auto options = defaults();
+            options.algorithm = algorithm;
+            const auto descriptor = sum_of(kFew);
+            void *const buffer = i == 0 ? static_cast<void *>(at_root.get()) : at_other.data();
+            EXPECT_EQ(pcclBroadcast(buffer, buffer, &descriptor, &root, &options, comms[i].get(), nullptr),
+                      i == 0 ? pcclInternalError : pcclRankConnectionLost);
+        });
     }
 }
 

@@ -247,7 +247,9 @@ void Engine::worker_advanced(Operation &op) {
 void Engine::device_advanced(const OpId &id, const Status &status) {
     Operation *const op = find(id);
     if (!op || (op->reported && !op->finished())) return;
-    if (!status && !op->reported) {
+    if (!status) {
+        // A member that only sends counts as finished before its device has read the input, and the others wait for that input.
+        if (std::exchange(op->spoiled, true)) return;
         op->reported = true;
         return host_.op_broken(id, status.error().code,
                                described(id, op->spec()) + " at " + to_string(self_) + ": " + status.error().what, true);

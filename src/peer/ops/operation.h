@@ -122,7 +122,7 @@ public:
     std::vector<PeerId> asked;     ///< members whose chunks have another hash, and whose openings were requested
     bool finals_recorded = false;  ///< record_finals() has run
     std::string broken;            ///< why it must fail: a member has sent content that is invalid. Empty: none has
-    bool spoiled = false;          ///< it failed because the program changed or freed one of its buffers
+    bool spoiled = false;          ///< it failed because of its device, or because the program changed or freed a buffer
 
 protected:
     /// The state of a chunk.
