@@ -46,7 +46,7 @@ LARGEST_CLASSES = {
     ("src/peer/runtime.h", "Runtime"): (51, 98),
     ("src/train/methods/adaptive/adaptive_method.h", "AdaptiveMethod"): (28, 96),
     ("src/train/run/run_membership.h", "RunMembership"): (39, 59),
-    ("src/peer/ops/engine.h", "Engine"): (28, 61),
+    ("src/peer/ops/engine.h", "Engine"): (28, 59),
     ("bindings/python/pccl/torch/_loop/_loop_state.py", "Loop"): (33, 53),
     ("src/train/schedule/adaptive_schedule.h", "AdaptiveSchedule"): (23, 63),
     ("src/peer/transfer/message_transfer.h", "MessageTransfer"): (10, 75),
