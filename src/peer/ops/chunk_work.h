@@ -50,7 +50,7 @@ public:
         }
         try {
             const auto shared = std::make_shared<decltype(result)>();
-            give([work, shared] { *shared = work(); }, [then, shared] { then(*shared); });
+            give([work, shared] { *shared = work(); }, [then = std::move(then), shared] { then(*shared); });
         } catch (const std::bad_alloc &) {
             work();
             throw;
