@@ -51,6 +51,8 @@ struct Payload {
     OutFrame frame;
     Form form = Form::plain;
     Source::Memory memory = Source::Memory::library;
+    /// If the frame holds a copy of a final chunk, this is the chunk in the receive buffer. It can be sent again from there.
+    const std::byte *stored = nullptr;
 };
 
 /// The links over which a chunk travels on.

@@ -282,7 +282,7 @@ void HostSteps::finish(Chunk chunk, Operands operands, const Onward &onward, con
     };
     work.run(std::move(add), [=, this](std::pair<std::uint64_t, std::uint64_t> seals) {
         if (onward.packed.count > 0) send(payload(span, Form::packed, packed.get(), packed, seals.second));
-        if (onward.plain.count > 0) send(payload(span, Form::plain, plain, copy, seals.first));
+        if (onward.plain.count > 0) send(plain_final(span, copy, seals.first));
         done();
     });
 }
@@ -300,6 +300,14 @@ const std::byte *HostSteps::store(Span span, Form form, const std::byte *final, 
         (past_cache ? kernel::copy_past_cache : kernel::copy_by_vectors)(output(span), final, request_.in_bytes(span.count));
     if (tells_streams()) request_.streams->arrived(span);
     return nullptr;
+}
+
+/// The chunk travels from `copy`, or from the receive buffer if that is null. A receiver whose program has changed the chunk
+/// asks for it again, when the copy can be gone.
+Payload HostSteps::plain_final(Span span, const Buffer &copy, std::uint64_t checksum) const {
+    Payload made = payload(span, Form::plain, copy ? copy.get() : output(span), copy, checksum);
+    made.stored = output(span);
+    return made;
 }
 
 /// The chunk travels from the copy that the streams have kept, if there is one, so that its buffer returns to the pool.
@@ -325,9 +333,8 @@ void HostSteps::store_and_forward(Chunk chunk, const Arrival &final, Form form, 
     const auto pass_on = [=, this, keep = final.keep,
                           compressed = final.compressed](std::pair<const std::byte *, std::uint64_t> stored) {
         if (onward.packed.count + onward.plain.count > 0) {
-            Payload next = onward.packed.count > 0
-                               ? packed_final(span, keep, stored.first, came_with)
-                               : payload(span, Form::plain, copy ? copy.get() : output(span), copy, stored.second);
+            Payload next = onward.packed.count > 0 ? packed_final(span, keep, stored.first, came_with)
+                                                   : plain_final(span, copy, stored.second);
             if (next.form == form) next.frame.packed = compressed;
             send(std::move(next));
         }

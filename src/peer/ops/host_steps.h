@@ -63,6 +63,7 @@ private:
     void round_streamed(op::Rounding step, op::Span span, std::byte *packed) const;
     void finish_packed(Chunk chunk, const Arrival &partial, Receivers to, const Send &send, const Done &done);
     const std::byte *store(op::Span span, Form form, const std::byte *final, bool read_soon = false) const;
+    Payload plain_final(op::Span span, const Buffer &copy, std::uint64_t checksum) const;
     Payload packed_final(op::Span span, const Buffer &packed, const std::byte *kept, std::uint64_t checksum) const;
     void keep_residual(op::Span span) const;
 

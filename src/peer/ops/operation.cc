@@ -76,7 +76,8 @@ bool Operation::hand_over(Link &link, std::size_t partner, Payload &payload, Out
         if (!link.eager_credit().take(header.bytes, link.eager_budget())) return false;
         to.eager_bytes += header.bytes;
     }
-    const Source source{payload.frame.keep && !keeps ? Source::Memory::gone : payload.memory, payload.frame.payload};
+    Source source{payload.memory, payload.frame.payload};
+    if (payload.frame.keep && !keeps) source = {payload.stored ? Source::Memory::recvbuff : Source::Memory::gone, payload.stored};
     if (sent_.empty()) sent_.reserve(partners_.size());
     sent_.push_back({to.peer, header.kind, header.hop, header.index, header.aux, header.bytes, chunk, source,
                      keeps ? payload.frame.keep : nullptr});
