@@ -97,7 +97,7 @@ def by_openssl(context: Any) -> Table:
     names = [f"TLS of {contestants.call([program, 'version']).split()[1]}" for program in preloads]
     perf = context.build / "bin/pccl-perf"
     encrypted = [
-        contestants.Program(name, perf, PCCL_INSECURE="0", LD_PRELOAD=preload)
+        contestants.Program(name, perf, PCCL_INSECURE="0", PCCL_RECORDS="tls", LD_PRELOAD=preload)
         for name, preload in zip(names, preloads.values(), strict=True)
     ]
     with_both = dataclasses.replace(context, contestants=[*context.contestants, *encrypted])
