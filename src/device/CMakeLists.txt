@@ -32,7 +32,8 @@ function(pccl_cuda_library name runtime)
   # With contraction, a GPU would round differently from the host (PcclOptions.cmake).
   target_compile_options(${name}_kernels PRIVATE -std=c++20 --expt-relaxed-constexpr --fmad=false ${ARGN})
   add_library(${name} SHARED ${sources} ${device}/cuda_place.cc ${device}/../system/linux/libraries.cc
-              ${device}/../system/posix/libraries.cc ${device}/arithmetic/hash_keys.cc $<TARGET_OBJECTS:${name}_kernels>)
+              ${device}/../system/linux/careful_copy.cc ${device}/../system/posix/libraries.cc
+              ${device}/arithmetic/hash_keys.cc $<TARGET_OBJECTS:${name}_kernels>)
   target_compile_definitions(${name} PRIVATE PCCL_DEVICE_BUILD="${build}")
   set_target_properties(${name} PROPERTIES INSTALL_RPATH "" LINKER_LANGUAGE CXX CUDA_STANDARD_REQUIRED OFF)
   foreach(target ${name}_kernels ${name})

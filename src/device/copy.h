@@ -2,7 +2,7 @@
 #pragma once
 
 #include <cstddef>
-#include <cstdint>
+#include <map>
 #include <memory>
 
 #include "base/result.h"
@@ -10,16 +10,29 @@
 
 namespace pccl::device {
 
-/// The thread that waits while a launch is audited.
-enum class AuditsWait : std::uint8_t {
-    in_caller,
-    /// The queue's own thread waits, so the I/O thread can use the queue. A copy from or to ordinary host memory can then be
-    /// unfinished when copy() returns.
-    in_background,
-};
-
 /// Makes a queue on the device of that place. Error: the place is a device that this process cannot use; the text has the reason.
-Result<std::unique_ptr<Queue>> make_queue(Place place, AuditsWait where = AuditsWait::in_caller);
+Result<std::unique_ptr<Queue>> make_queue(Place place);
+
+/// Copies between the host and several devices, in the order of one queue. Without peer access, CUDA refuses to copy the memory
+/// of its pools on a stream of another device. So each further device has a queue of its own. Threads: as Queue.
+class CopyQueue {
+public:
+    /// The queue is on this device.
+    static Result<std::unique_ptr<CopyQueue>> make(Place first);
+
+    /// Makes the queue of a further device, which can take long. Otherwise the first copy of that device makes it.
+    Status open(Place place);
+    /// Its marks and waits cover all copies.
+    Queue &queue() { return *queues_.at(first_); }
+    /// Queues a copy between host memory and `place`, which can be the host too. Error: that device cannot be used.
+    Status copy(void *to, const void *from, std::size_t bytes, Place place);
+
+private:
+    explicit CopyQueue(int first) : first_(first) {}
+
+    const int first_;
+    std::map<int, std::unique_ptr<Queue>> queues_;
+};
 
 /// Copies between any two places and waits for the end.
 Status copy_now(void *to, const void *from, std::size_t bytes);

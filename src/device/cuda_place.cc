@@ -3,6 +3,7 @@
 #include <atomic>
 #include <cstdint>
 
+#include "system/careful_copy.h"
 #include "system/libraries.h"
 
 namespace pccl::device {
@@ -59,14 +60,24 @@ Status await_by_cuda(const void *address, void *stream) {
 Place place_by_cuda(const void *address) {
     constexpr int kMemoryType = 2, kIsManaged = 8, kOrdinal = 9;  // of CUpointer_attribute
     constexpr unsigned kDeviceMemory = 2;                         // CU_MEMORYTYPE_DEVICE
+    constexpr int kInvalidValue = 1, kNotInitialized = 3;         // of CUresult
     GetAttribute *const get = get_attribute();
     if (get == nullptr) return {};
     const auto at = reinterpret_cast<std::uintptr_t>(address);
     unsigned type = 0, managed = 0;
     int ordinal = 0;
-    if (get(&type, kMemoryType, at) != 0 || type != kDeviceMemory) return {};
+    static std::atomic<int> last_device{0};
+    const int error = get(&type, kMemoryType, at);
+    // After a kernel has crashed, CUDA can answer with that error. Work on the device then reports it, and the host's memory
+    // stays usable for a last save.
+    std::byte first{};
+    if (error != 0 && error != kInvalidValue && error != kNotInitialized && address &&
+        !copy_carefully(&first, static_cast<const std::byte *>(address), 1))
+        return {last_device};
+    if (error != 0 || type != kDeviceMemory) return {};
     if (get(&managed, kIsManaged, at) == 0 && managed != 0) return {};
     if (get(&ordinal, kOrdinal, at) != 0) return {};
+    last_device.store(ordinal, std::memory_order_relaxed);
     return {ordinal};
 }
 

@@ -85,10 +85,13 @@ public:
     /// for the legacy default stream and 2 for the default stream of the calling thread. So call it on the thread that named the
     /// stream.
     virtual void wait_for(void *stream) = 0;
+    /// As wait_for(), but only later marks, calls and drain() wait, and they wait on the host. Streams share a few hardware
+    /// queues, so a stream that waits on the device can block others.
+    virtual void follow(void *stream) = 0;
     /// Later work of `stream` waits for the work that this queue holds now.
     virtual void release_to(void *stream) = 0;
 
-    /// Copies between any two places. Host memory must be pinned, or the call waits.
+    /// Copies within the host and this queue's device, or between them. Host memory must be pinned, or the call waits.
     virtual void copy(void *to, const void *from, std::size_t bytes) = 0;
 
     /// The end of the work that the queue holds now.

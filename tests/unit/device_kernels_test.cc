@@ -2,12 +2,10 @@
 // format, and lengths of 0 to 4097. PCCL_CUDA_LIBRARY=libpccl_cuda.so runs them on a GPU, and PCCL_TEST_GPU selects it.
 #include <cstdlib>
 #include <cstring>
-#include <future>
 #include <numeric>
 
 #include <gtest/gtest.h>
 
-#include "device/check/audited_queue.h"
 #include "device/check/cases.h"
 #include "device/check/first_use.h"
 #include "kernel/hash.h"
@@ -32,10 +30,11 @@ Driver &tested_driver() {
 
 std::unique_ptr<Queue> bare_queue() { return std::move(tested_driver().make_queue(tested_device()).value()); }
 
-Trial trial_of(std::unique_ptr<Queue> queue = bare_queue(), std::size_t bytes = std::size_t{8} << 20) {
+Trial trial_of() {
+    const std::size_t bytes = std::size_t{8} << 20;
     Trial::Arena arena{tested_driver().allocate(tested_device(), bytes).value(), tested_driver().allocate_pinned(bytes).value(),
                        bytes};
-    return {std::move(queue), std::move(arena), std::chrono::minutes(5)};
+    return {bare_queue(), std::move(arena), std::chrono::minutes(5)};
 }
 
 std::vector<std::size_t> up_to(std::size_t most, std::initializer_list<std::size_t> more) {
@@ -149,114 +148,6 @@ TEST(DeviceCheck, NamesTheCaseThatWritesBeyondItsBuffer) {
     add_checksum_case(trial, 100);
     EXPECT_EQ(trial.finish().what(), "one too many differs from the host's result");
 }
-
-std::optional<Status> passing_check(const KernelUse &) { return Status(); }
-KernelUse use_of(std::string_view kernel, unsigned variant) { return {kernel, variant, Type::f32, std::nullopt}; }
-
-TEST(DeviceAudits, CheckAKernelUntilItHasAVerdict) {
-    std::vector<std::optional<Status>> verdicts{std::nullopt, Status(), Status(Error{pcclInternalError, "it differs"})};
-    std::size_t checks = 0;
-    std::string stored;
-    Audits audits(
-        "a GPU", [&](const KernelUse &) { return verdicts.at(checks++); }, [&](const std::string &fault) { stored = fault; });
-    for (int launch = 0; launch < 4; ++launch)
-        EXPECT_TRUE(audits.may_launch(use_of("outer", 0)));
-    EXPECT_EQ(checks, 2U);
-    EXPECT_FALSE(audits.may_launch(use_of("combine", 0)));
-    EXPECT_FALSE(audits.may_launch(use_of("outer", 0)));
-    EXPECT_EQ(stored, "a GPU has failed PCCL's check: it differs");
-}
-
-TEST(DeviceAudits, InTheBackgroundNeverWaitForALateStream) {
-    Audits audits("a GPU", passing_check, [](const std::string &fault) { ADD_FAILURE() << fault; });
-    const auto queue = audited(bare_queue(), audits, AuditsWait::in_background);
-    const Memory there = *tested_driver().allocate(tested_device(), sizeof(float));
-    const Memory here = *tested_driver().allocate_pinned(sizeof(float));
-    float &value = *reinterpret_cast<float *>(here.get());
-    value = 1;
-    std::promise<void> release;
-    queue->run_on_host([released = release.get_future().share()] { released.wait(); });
-    queue->copy(there.get(), here.get(), sizeof value);
-    for (int launch = 0; launch < 10; ++launch)
-        queue->combine({Type::f32, op::Op::sum, true, true}, there.get(), there.get(), there.get(), 1);
-    queue->copy(here.get(), there.get(), sizeof value);
-    const Mark end = queue->mark();
-    std::promise<void> called;
-    queue->call([&] { called.set_value(); });
-    EXPECT_FALSE(*queue->passed(end));
-    release.set_value();
-    called.get_future().wait();
-    EXPECT_TRUE(*queue->passed(end));
-    EXPECT_EQ(value, 1024);
-    EXPECT_TRUE(queue->drain());
-}
-
-TEST(DeviceAudits, AreDueAtFirstThenAtDoublingIntervalsAndAtNewLengths) {
-    int faults = 0;
-    Audits audits("a GPU", passing_check, [&](const std::string &) { ++faults; });
-    const KernelUse outer = use_of("outer", 0);
-    std::vector<int> audited;
-    for (int launch = 1; launch <= 70; ++launch) {
-        const std::size_t length = launch == 50 ? 101 : 100;
-        if (audits.way_of(outer, length) == Audits::Way::device) continue;
-        audited.push_back(launch);
-        audits.note_end(outer, length);
-    }
-    for (int thread = 0; thread < 2; ++thread)
-        EXPECT_EQ(audits.way_of(outer, 102), Audits::Way::both) << "the first audit has not ended";
-    EXPECT_EQ(audited, (std::vector{1, 2, 3, 4, 8, 16, 32, 50, 64}));
-    EXPECT_EQ(audits.way_of(use_of("outer", 1), 1), Audits::Way::both);
-    audits.note_fault("one");
-    audits.note_fault("two");
-    EXPECT_EQ(audits.way_of(use_of("combine", 0), 1), Audits::Way::host);
-    EXPECT_EQ(faults, 1);
-}
-
-/// With the first parameter, the GPU has been wrong before, so the host computes everything.
-class DeviceAudited : public testing::TestWithParam<std::tuple<bool, AuditsWait>> {
-protected:
-    Trial audited_trial(std::size_t bytes) {
-        if (std::get<bool>(GetParam())) audits_.note_fault("an earlier fault");
-        faults_ = 0;
-        return trial_of(audited(bare_queue(), audits_, std::get<AuditsWait>(GetParam())), bytes);
-    }
-    void TearDown() override { EXPECT_EQ(faults_, 0); }
-
-private:
-    int faults_ = 0;
-    Audits audits_{"a GPU", passing_check, [this](const std::string &) { ++faults_; }};
-};
-
-TEST_P(DeviceAudited, EveryKernelHasTheBitsOfTheHost) {
-    Trial trial = audited_trial(std::size_t{8} << 20);
-    for (const std::size_t count : {0, 1, 4099}) {
-        for (const Type type : number_types()) {
-            add_element_cases(trial, type, count);
-            add_search_cases(trial, type, count);
-        }
-        for (const Type type : kFloatTypes) {
-            add_quantized_cases(trial, {op::Quant::min_max, Type::u8}, type, count);
-            add_quantized_cases(trial, {op::Quant::block_scale, Type::u4, 32}, type, count);
-            if (type != Type::f64) add_outer_cases(trial, type, count);
-        }
-        add_checksum_case(trial, count);
-        add_sparse_cases(trial, count, 5);
-    }
-    EXPECT_EQ(trial.finish().what(), "");
-}
-
-TEST_P(DeviceAudited, LongLaunchesAreRecomputedInPieces) {
-    constexpr std::size_t kCount = (std::size_t{4} << 20) + 70001;
-    Trial trial = audited_trial(std::size_t{176} << 20);
-    add_checksum_case(trial, kCount);
-    add_search_cases(trial, Type::bf16, kCount);
-    add_sparse_cases(trial, kCount, 5);
-    add_outer_cases(trial, Type::bf16, kCount);
-    EXPECT_EQ(trial.finish().what(), "");
-}
-
-INSTANTIATE_TEST_SUITE_P(AfterAFault, DeviceAudited,
-                         testing::Combine(testing::Bool(), testing::Values(AuditsWait::in_caller, AuditsWait::in_background)));
 
 }  // namespace
 }  // namespace pccl::device

@@ -13,6 +13,7 @@
 
 #include "base/time.h"
 #include "device/check/first_use.h"
+#include "device/device.h"
 #include "kernel/reduce.h"
 
 namespace pccl::doctor {
@@ -40,7 +41,6 @@ Finding check_kernels(const device::Driver &driver, int number) {
 struct Training {
     std::string way;     ///< "direct", "copied" or "skipped"; empty if the training has failed
     std::string result;  ///< the digest and PyTorch's version, or the reason
-    std::string fault;   ///< the fault of a kernel, which the host has corrected
 };
 
 /// `variables` go before the command. Python must not import from the current directory.
@@ -71,11 +71,10 @@ except Exception as error:
         const bool is_way = word == "direct" || word == "copied" || word == "skipped";
         if (is_way) training.way = word;
         if (is_way || word == "failed") training.result = value;
-        if (word == "fault") training.fault = value;
     }
     if (training.result.empty()) training.result = last_line;  // the process has crashed
     constexpr int kNotFound = 127;
-    if (output && WEXITSTATUS(::pclose(output)) == kNotFound) return {"skipped", "there is no python3", ""};
+    if (output && WEXITSTATUS(::pclose(output)) == kNotFound) return {"skipped", "there is no python3"};
     return training;
 }
 
@@ -98,7 +97,6 @@ Finding check_training() {
     }
     if (direct.way == "copied")
         return warning("PyTorch's tensors are copied through the host: " + direct.result, "see the line of the GPU");
-    if (!direct.fault.empty()) return warning(direct.fault, "the result is right, but slower");
     return {Grade::good, "training", "two peers have the same bits on the GPU as through the host: " + direct.result, ""};
 }
 

@@ -11,7 +11,6 @@
 #include "base/read_file.h"
 #include "base/state_folder.h"
 #include "device/allocation.h"
-#include "device/check/audited_queue.h"
 #include "device/check/cases.h"
 #include "kernel/hash.h"
 #include "system/files.h"
@@ -22,7 +21,7 @@ namespace {
 constexpr std::size_t kArenaBytes = std::size_t{8} << 20;
 constexpr std::chrono::seconds kLimitOfCase{10};
 
-/// The lengths are odd, and the longer one needs several blocks of threads. Longer launches are left to the audits.
+/// The lengths are odd. A kernel has one shape of launch at every length, and the longer one needs several blocks of threads.
 constexpr std::size_t kShort = 549;
 constexpr std::size_t kLong = 9001;
 
@@ -44,22 +43,13 @@ void add_cases_of_all_kernels(Trial &trial) {
             add_quantized_cases(trial, how, kFloats[turn++ % std::size(kFloats)], kShort);
     }
     add_quantized_cases(trial, {op::Quant::block_scale, Type::i8, op::kMaxScaleBlock}, Type::f32, kLong);
+    add_quantized_cases(trial, {op::Quant::min_max, Type::u8}, Type::bf16, kLong);
     add_checksum_cases(trial);
     add_sparse_cases(trial, kLong, 65);
     for (const Type type : kFloats) {
         add_search_cases(trial, type, kLong);
         if (type != Type::f64) add_outer_cases(trial, type, length_for(type));
     }
-}
-
-void add_cases_of(const KernelUse &use, Trial &trial) {
-    trial.restrict_to(std::string(use.kernel));
-    if (use.format) return add_quantized_cases(trial, *use.format, use.type, kShort);
-    if (use.kernel == "chunk_checksums") return add_checksum_cases(trial);
-    if (use.kernel == "first_not_finite") return add_search_cases(trial, use.type, kLong);
-    if (use.kernel == "select_largest" || use.kernel == "scatter") return add_sparse_cases(trial, kLong, 65);
-    if (use.kernel == "outer") return add_outer_cases(trial, use.type, length_for(use.type));
-    add_element_cases(trial, use.type, length_for(use.type));
 }
 
 std::string name_of_gpu(int device) {
@@ -101,41 +91,25 @@ private:
     const std::string path_;
 };
 
-/// `memory` is the arena on the device.
-Result<Trial> make_trial(int device, Result<Memory> memory) {
-    if (!memory) return memory.error();
-    auto pinned = driver()->allocate_pinned(kArenaBytes);
-    if (!pinned) return pinned.error();
-    auto queue = driver()->make_queue(device);
-    if (!queue) return queue.error();
-    return Trial(std::move(*queue), {std::move(*memory), std::move(*pinned), kArenaBytes}, kLimitOfCase);
-}
-
-/// The allocation bypasses the program's hook for memory, because this can run on a thread of the library.
-std::optional<Status> check_kernel(int device, const KernelUse &use) {
-    auto trial = make_trial(device, driver()->allocate(device, kArenaBytes));
-    if (!trial) return std::nullopt;
-    const FloatMode mode{KeepFlags{}};
-    add_cases_of(use, *trial);
-    return trial->finish();
-}
-
 /// What this process knows of one device.
 struct Checked {
     explicit Checked(int device)
-        : identity(driver()->identity(device)), streams_passed(identity, ""), kernel_failed(identity, ".fault"),
-          audits(
-              name_of_gpu(device), [device](const KernelUse &use) { return check_kernel(device, use); },
-              [this](const std::string &fault) { kernel_failed.store(fault); }) {
-        if (identity.empty() || streams_passed.read()) verdict.emplace();
-        if (const auto fault = kernel_failed.read()) audits.inherit_fault("in an earlier start, " + *fault);
+        : identity(driver()->identity(device)), passed(identity, ".passed"), faulty(identity, ".faulty"),
+          suspected(identity, ".suspected") {
+        if (const auto fault = faulty.read())
+            verdict = Error{pcclInternalError, "in an earlier start, " + *fault + ". pccl-doctor checks the GPU again"};
+        else if (identity.empty() || passed.read())
+            verdict.emplace();
     }
     const std::string identity;
-    const Stamp streams_passed;
-    const Stamp kernel_failed;
-    Audits audits;
-    std::mutex mutex;               ///< held during the check of the streams
-    std::optional<Status> verdict;  ///< the result of that check; none: it has not run
+    const Stamp passed;
+    const Stamp faulty;
+    /// It names the kernel's case in which the last check has crashed or stalled.
+    const Stamp suspected;
+    /// It is held during a check, and guards `verdict`.
+    std::mutex mutex;
+    /// It is empty until the check has run.
+    std::optional<Status> verdict;
 };
 
 Checked &checked(int device) {
@@ -145,27 +119,45 @@ Checked &checked(int device) {
     return all->try_emplace(device, device).first->second;
 }
 
-Error failed_check(int device, const Status &result) {
-    return {pcclInternalError, name_of_gpu(device) + " has failed PCCL's check: " + result.what()};
+/// Any kernel of the process can crash or stall all its streams, and CUDA does not say which one has. So such an end counts as a
+/// fault of our kernel only if the last check has ended in the same case. Our kernels have no assertions.
+Error judge(int device, const Checked &known, const Trial::Failure &failure) {
+    const bool is_suspected = failure.is_of_kernel && failure.what.find("cudaErrorAssert") == std::string::npos;
+    if (!failure.is_wrong && !(is_suspected && known.suspected.read() == failure.name)) {
+        if (is_suspected) known.suspected.store(failure.name);
+        return {pcclInternalError, name_of_gpu(device) + " has stopped working while PCCL checked it: its work " + failure.what +
+                                       ". Any kernel of this process can be the cause. Restart the process"};
+    }
+    const std::string fault = name_of_gpu(device) + " has failed PCCL's check: " + failure.name + " " + failure.what;
+    if (failure.is_of_kernel) known.faulty.store(fault);
+    return {pcclInternalError, fault + ". Please report this with the output of pccl-doctor"};
 }
 
 /// A lack of memory is no verdict. The allocation can call the program's hook, so it comes before the lock.
-Status check_streams(int device, Checked &known) {
-    auto trial = make_trial(device, allocate(device, kArenaBytes));
-    if (!trial) return trial.error();
+Status check(int device, bool repeats) {
+    auto arena = allocate(device, kArenaBytes);
+    if (!arena) return arena.error();
+    auto pinned = driver()->allocate_pinned(kArenaBytes);
+    if (!pinned) return pinned.error();
+    auto queue = driver()->make_queue(device);
+    if (!queue) return queue.error();
     auto other = driver()->make_queue(device);
     if (!other) return other.error();
+    Trial trial(std::move(*queue), {std::move(*arena), std::move(*pinned), kArenaBytes}, kLimitOfCase);
 
+    Checked &known = checked(device);
     const std::lock_guard lock(known.mutex);
-    if (known.verdict) return *known.verdict;
-    trial->check_streams(std::move(*other));
-    if (const Status result = trial->finish(); !result) {
-        Error error = failed_check(device, result);
-        error.what += ". Please report this with the output of pccl-doctor";
-        return known.verdict.emplace(error);
+    if (known.verdict && !repeats) return *known.verdict;
+    const FloatMode mode{KeepFlags{}};
+    trial.check_streams(std::move(*other));
+    if (trial.finish()) add_cases_of_all_kernels(trial);
+    if (!trial.finish()) {
+        known.passed.remove();
+        return known.verdict.emplace(judge(device, known, *trial.failure()));
     }
-    known.streams_passed.store("");
-    PCCL_LOG_INFO("%s has passed the check of its copies and streams", name_of_gpu(device).c_str());
+    known.suspected.remove();
+    known.passed.store("");
+    PCCL_LOG_INFO("%s has passed the check of its copies, streams and kernels", name_of_gpu(device).c_str());
     return known.verdict.emplace();
 }
 
@@ -176,39 +168,17 @@ Status usable(int device) {
         return invalid("the memory of device " + std::to_string(device) + " cannot be used: " + why);
     Checked &known = checked(device);
     if (const std::lock_guard lock(known.mutex); known.verdict) return *known.verdict;
-    return check_streams(device, known);
+    return check(device, false);
 }
-
-std::string kernel_fault(int device) { return checked(device).audits.fault(); }
 
 void forget_checks(int device) {
     Checked &known = checked(device);
-    known.streams_passed.remove();
-    known.kernel_failed.remove();
-    known.audits.inherit_fault("");
+    for (const Stamp *const stamp : {&known.passed, &known.faulty, &known.suspected})
+        stamp->remove();
     const std::lock_guard lock(known.mutex);
     known.verdict.reset();
 }
 
-Status check_everything(int device) {
-    PCCL_TRY(usable(device));
-    auto trial = make_trial(device, allocate(device, kArenaBytes));
-    if (!trial) return trial.error();
-    const FloatMode mode{KeepFlags{}};
-    add_cases_of_all_kernels(*trial);
-    const Status result = trial->finish();
-    if (result) return {};
-    const Error error = failed_check(device, result);
-    checked(device).kernel_failed.store(error.what);
-    return error;
-}
-
-Result<std::unique_ptr<Queue>> make_checked_queue(int device, AuditsWait where) {
-    PCCL_TRY(usable(device));
-    auto queue = driver()->make_queue(device);
-    Checked &known = checked(device);
-    if (!queue || known.identity.empty()) return queue;
-    return audited(std::move(*queue), known.audits, where);
-}
+Status check_everything(int device) { return check(device, true); }
 
 }  // namespace pccl::device

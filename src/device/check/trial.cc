@@ -24,47 +24,49 @@ std::size_t Trial::input(const Bytes &contents, std::size_t alignment) {
 }
 
 void Trial::add(std::string name, Case calls) {
-    if (name.starts_with(name_prefix_)) added_.push_back({std::move(name), std::move(calls), on_host_.size()});
-    if (!status_ || on_host_.size() > used_->arena.bytes / 2) static_cast<void>(finish());
+    added_.push_back({std::move(name), std::move(calls), on_host_.size()});
+    if (failure_ || on_host_.size() > used_->arena.bytes / 2) static_cast<void>(finish());
 }
 
 Status Trial::finish() {
-    if (status_ && !added_.empty()) status_ = run();
+    if (!failure_ && !added_.empty()) run();
     added_.clear();
     on_host_.clear();
-    return status_;
+    return failure_ ? Error{pcclInternalError, failure_->name + " " + failure_->what} : Status{};
 }
 
-Status Trial::await(Queue &queue, const std::string &name) {
+/// Returns whether the queue's work has ended without an error.
+bool Trial::await(Queue &queue, const std::string &name, bool is_of_kernel) {
     const Mark end = queue.mark();
     const Result<bool> passed = device::await(limit_, [&] { return queue.passed(end); });
-    if (!passed) return Error{pcclInternalError, name + " has failed (" + passed.error().what + ")"};
-    if (*passed) return {};
-    static_cast<void>(used_.release());  // NOLINT(*-unused-return-value): see Used
-    return Error{pcclInternalError, name + " has not ended within " + to_string(limit_)};
+    if (!passed) {
+        failure_ = {name, "has failed (" + passed.error().what + ")", is_of_kernel};
+    } else if (!*passed) {
+        static_cast<void>(used_.release());  // NOLINT(*-unused-return-value): see Used
+        failure_ = {name, "has not ended within " + to_string(limit_), is_of_kernel};
+    }
+    return !failure_;
 }
 
-Status Trial::run() {
+void Trial::run() {
     Queue &queue = *used_->queue;
     std::byte *const device = used_->arena.device.get(), *const pinned = used_->arena.pinned.get();
     const std::size_t bytes = on_host_.size();
     PCCL_ASSERT(bytes <= used_->arena.bytes);
     std::memcpy(pinned, on_host_.data(), bytes);
     queue.copy(device, pinned, bytes);
-    PCCL_TRY(await(queue, "a copy to the device"));
+    if (!await(queue, "a copy to the device")) return;
     // A GPU reports a failed launch at some later call, so each case ends before the next one begins.
     for (const Added &added : added_) {
         added.calls(queue, device);
         added.calls(host_kernels(), on_host_.data());
-        PCCL_TRY(await(queue, added.name));
+        if (!await(queue, added.name, true)) return;
     }
     queue.copy(pinned, device, bytes);
-    PCCL_TRY(await(queue, "a copy from the device"));
+    if (!await(queue, "a copy from the device")) return;
     const auto differs = static_cast<std::size_t>(std::mismatch(pinned, pinned + bytes, on_host_.begin()).first - pinned);
-    if (differs == bytes) return {};
-    // The buffers of dropped cases can follow those of the last case.
-    const auto wrong = std::min(std::ranges::upper_bound(added_, differs, {}, &Added::end), added_.end() - 1);
-    return Error{pcclInternalError, wrong->name + " differs from the host's result"};
+    if (differs == bytes) return;
+    failure_ = {std::ranges::upper_bound(added_, differs, {}, &Added::end)->name, "differs from the host's result", true, true};
 }
 
 /// The late queue writes a new value after a pause, and the other queue must read that value.
@@ -85,10 +87,10 @@ void Trial::check_streams(std::unique_ptr<Queue> other) {
         late.copy(device, written, 1);
         waits ? reader.wait_for(late.stream()) : late.release_to(reader.stream());
         reader.copy(read, device, 1);
-        status_ = await(reader, name);
-        if (status_) status_ = await(late, name);
-        if (status_ && *read != value) status_ = Error{pcclInternalError, name + " has ended too early"};
-        if (!status_) return;
+        if (!await(reader, name) || !await(late, name)) return;
+        if (*read == value) continue;
+        failure_ = {name, "has ended too early", false, true};
+        return;
     }
 }
 

@@ -8,6 +8,7 @@
 #include <cstdint>
 #include <functional>
 #include <memory>
+#include <optional>
 #include <random>
 #include <string>
 #include <vector>
@@ -29,6 +30,16 @@ public:
     /// Makes the calls of one case. A buffer is at `arena` plus its place.
     using Case = std::function<void(Kernels &kernels, std::byte *arena)>;
 
+    /// The first case that has not passed.
+    struct Failure {
+        std::string name;
+        /// It continues a sentence that begins with the name.
+        std::string what;
+        bool is_of_kernel = false;
+        /// It is true for a wrong result, and false for an error of the device or for work that has not ended.
+        bool is_wrong = false;
+    };
+
     /// `limit`: of the time for one case.
     Trial(std::unique_ptr<Queue> queue, Arena arena, Duration limit);
 
@@ -39,14 +50,12 @@ public:
     /// Adds a case, which uses the buffers that were added since the last one.
     void add(std::string name, Case calls);
 
-    /// From now on, add() drops the cases of all other kernels.
-    void restrict_to(const std::string &kernel) { name_prefix_ = "the kernel " + kernel + " ("; }
-
     /// Checks that `other`, a queue of the same device, waits for this trial's queue while that is late.
     void check_streams(std::unique_ptr<Queue> other);
 
     /// Runs the remaining cases. The error names the first case that has failed, differed or not ended.
     Status finish();
+    const std::optional<Failure> &failure() const { return failure_; }
 
 private:
     static constexpr std::byte kFill{0xA5};
@@ -61,16 +70,15 @@ private:
         std::unique_ptr<Queue> queue, other;
     };
 
-    Status run();
-    Status await(Queue &queue, const std::string &name);
+    void run();
+    bool await(Queue &queue, const std::string &name, bool is_of_kernel = false);
 
     std::unique_ptr<Used> used_;
     const Duration limit_;
     std::mt19937_64 random_{4711};  // NOLINT(cert-msc*): every process runs the same cases
-    std::string name_prefix_;
     Bytes on_host_;
     std::vector<Added> added_;
-    Status status_;
+    std::optional<Failure> failure_;
 };
 
 }  // namespace pccl::device

@@ -54,6 +54,16 @@ void CudaQueue::wait_for(void *stream) {
         check(cudaStreamWaitEvent(stream_, order_, 0), "the stream of the input");
 }
 
+void CudaQueue::follow(void *stream) {
+    if (!failure()) return;
+    const OnDevice on(device_);
+    if (!is_outside_graphs(stream)) return;
+    const cudaError_t state = cudaStreamQuery(static_cast<cudaStream_t>(stream));
+    if (state != cudaErrorNotReady) return static_cast<void>(check(state, "the stream of the input"));
+    static_cast<void>(cudaGetLastError());  // CUDA keeps that answer as an error.
+    followed_ = add_call({record(static_cast<cudaStream_t>(stream)), [] {}});
+}
+
 void CudaQueue::release_to(void *stream) {
     if (!failure()) return;
     const OnDevice on(device_);
@@ -80,7 +90,7 @@ void CudaQueue::run_on_host(std::function<void()> work) {
     if (!check(cudaLaunchHostFunc(stream_, run, owned), "work of the host")) delete owned;
 }
 
-cudaEvent_t CudaQueue::record() {
+cudaEvent_t CudaQueue::record(cudaStream_t stream) {
     if (!failure()) return nullptr;
     const OnDevice on(device_);
     cudaEvent_t event = nullptr;
@@ -94,7 +104,7 @@ cudaEvent_t CudaQueue::record() {
     // Without the flag, a waiting thread would keep a processor busy.
     constexpr unsigned kHow = cudaEventDisableTiming | cudaEventBlockingSync;
     if (event == nullptr && !check(cudaEventCreateWithFlags(&event, kHow), "an event")) return nullptr;
-    if (check(cudaEventRecord(event, stream_), "an event")) return event;
+    if (check(cudaEventRecord(event, stream), "an event")) return event;
     recycle(event);
     return nullptr;
 }
@@ -105,14 +115,15 @@ void CudaQueue::recycle(cudaEvent_t event) {
 }
 
 Mark CudaQueue::mark() {
-    if (const cudaEvent_t event = record()) marks_.push_back({++marked_, event});
+    if (const cudaEvent_t event = record(stream_)) marks_.push_back({++marked_, event, followed_});
     return marked_;
 }
 
 Result<bool> CudaQueue::passed(Mark mark) {
     const OnDevice on(device_);
     while (passed_ < mark && !marks_.empty()) {
-        const auto [number, event] = marks_.front();
+        const auto [number, event, calls] = marks_.front();
+        if (called_ < calls) break;
         const cudaError_t state = cudaEventQuery(event);
         if (state == cudaErrorNotReady) {
             static_cast<void>(cudaGetLastError());  // CUDA keeps this as an error
@@ -127,7 +138,9 @@ Result<bool> CudaQueue::passed(Mark mark) {
     return passed_ >= mark;
 }
 
-void CudaQueue::call(std::function<void()> then) {
+void CudaQueue::call(std::function<void()> then) { add_call({record(stream_), std::move(then)}); }
+
+std::uint64_t CudaQueue::add_call(Call call) {
     if (!caller_.joinable()) {  // as base/threads.h, which needs code that this library does not link
         struct Mask {
             sigset_t all, before;
@@ -137,13 +150,10 @@ void CudaQueue::call(std::function<void()> then) {
         pthread_sigmask(SIG_SETMASK, &mask.all, &mask.before);
         caller_ = std::thread([this] { make_calls(); });
     }
-    const cudaEvent_t event = record();
-    {
-        const std::lock_guard lock(mutex_);
-        calls_.push_back({event, std::move(then)});
-        ++to_call_;
-    }
+    const std::lock_guard lock(mutex_);
+    calls_.push_back(std::move(call));
     changed_.notify_all();
+    return ++to_call_;
 }
 
 void CudaQueue::make_calls() {

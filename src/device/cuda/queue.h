@@ -6,6 +6,7 @@
 
 #include <cuda_runtime_api.h>
 
+#include <atomic>
 #include <condition_variable>
 #include <deque>
 #include <memory>
@@ -28,6 +29,7 @@ public:
 
     void *stream() override { return stream_; }
     void wait_for(void *stream) override;
+    void follow(void *stream) override;
     void release_to(void *stream) override;
     void copy(void *to, const void *from, std::size_t bytes) override;
 
@@ -50,6 +52,7 @@ private:
     struct Marked {
         Mark mark;
         cudaEvent_t event;
+        std::uint64_t calls;  ///< The mark has passed only when this many calls have been made.
     };
     struct Call {
         cudaEvent_t event;  ///< null if the queue had failed
@@ -65,8 +68,10 @@ private:
     bool check(cudaError_t error, const char *what);
     Status failure();
     bool is_outside_graphs(void *stream);
-    /// An event at the present end of the work. Null: the queue has failed.
-    cudaEvent_t record();
+    /// An event at the present end of the stream's work. Null: the queue has failed.
+    cudaEvent_t record(cudaStream_t stream);
+    /// Returns the number of calls so far.
+    std::uint64_t add_call(Call call);
     void recycle(cudaEvent_t event);
     void make_calls();
 
@@ -76,6 +81,7 @@ private:
     cudaEvent_t order_;
     unsigned long long *found_;
 
+    std::atomic<std::uint64_t> followed_ = 0;  ///< This call waits for the stream of the last follow().
     Mark marked_ = 0;
     Mark passed_ = 0;
     std::deque<Marked> marks_;
@@ -85,7 +91,7 @@ private:
     std::optional<Error> failure_;
     std::vector<cudaEvent_t> events_;  ///< free ones
     std::deque<Call> calls_;
-    std::uint64_t called_ = 0;
+    std::atomic<std::uint64_t> called_ = 0;
     std::uint64_t to_call_ = 0;
     bool ending_ = false;
     std::thread caller_;  ///< from the first call() on

@@ -1,7 +1,9 @@
 // The driver of the simulated devices, and the C functions on their memory. See simulated_device.h.
+#include <chrono>
 #include <cstdio>
 #include <cstdlib>
 #include <cstring>
+#include <thread>
 
 #include "device/body.h"
 #include "device/simulated/memory.h"
@@ -29,7 +31,11 @@ public:
     std::string describe(int device) const override { return "simulated device " + std::to_string(device); }
     Place place_of(const void *address) const override { return {memory().device_of(address)}; }
     Result<Memory> allocate(int device, std::size_t bytes) override { return shared(device, bytes); }
-    Result<Memory> allocate_pinned(std::size_t bytes) override { return shared(Place::kHost, bytes); }
+    Result<Memory> allocate_pinned(std::size_t bytes) override {
+        constexpr double kPinnedBytesPerS = (1U << 30U) / 0.6;
+        std::this_thread::sleep_for(std::chrono::duration<double>(static_cast<double>(bytes) / kPinnedBytesPerS));
+        return shared(Place::kHost, bytes);
+    }
     Result<std::unique_ptr<Queue>> make_queue(int device) override {
         if (device < 0 || device >= devices_) {
             return Error{pcclInvalidArgument, "device " + std::to_string(device) + " does not exist: this process has " +
@@ -83,6 +89,8 @@ int pccl_sim_read(void *to, const void *from_device, size_t bytes) {
 }
 
 void pccl_sim_fail_next(pccl_sim_step_t step, int more) { memory().failure(step).set(more); }
+
+void pccl_sim_delay_kernels(unsigned delay_us) { memory().kernel_delay_us = delay_us; }
 
 void pccl_sim_kill_at(const void *address) { memory().kill_at(address); }
 

@@ -48,10 +48,13 @@ public:
         figures_[to_host ? pccl_sim_bytes_to_host : pccl_sim_bytes_to_device] += bytes;
         ++figures_[to_host ? pccl_sim_copies_to_host : pccl_sim_copies_to_device];
     }
+    void count_launch() { ++figures_[pccl_sim_launches]; }
     /// See pccl_sim_kill_at.
     void kill_at(const void *address) { fatal_ = address; }
     /// The bytes at that address, as far as they are in this range.
     std::uint64_t fatal_value(const void *range, std::size_t bytes) const;
+    /// See pccl_sim_delay_kernels.
+    std::atomic<unsigned> kernel_delay_us{0};
     Failure &failure(pccl_sim_step_t step) { return failures_[step]; }
 
 private:
@@ -68,7 +71,7 @@ private:
 
     mutable std::mutex mutex_;
     Allocations allocations_;
-    std::array<std::atomic<std::uint64_t>, 7> figures_{};
+    std::array<std::atomic<std::uint64_t>, 8> figures_{};
     std::array<Failure, 3> failures_;
     std::atomic<const void *> fatal_{nullptr};
 };

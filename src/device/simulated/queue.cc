@@ -89,6 +89,8 @@ void SimulatedQueue::launch(std::initializer_list<Range> ranges, std::function<v
                                                     describe(address, bytes) + ", which this device cannot reach"};
             }
         }
+        std::this_thread::sleep_for(std::chrono::microseconds(memory().kernel_delay_us));
+        memory().count_launch();
         watch(kept, [&] { kernel(at.data()); });
         return {};
     });
@@ -99,6 +101,9 @@ void SimulatedQueue::wait_for(void *stream) {
     if (other == nullptr) return fail({pcclInvalidArgument, "the stream does not exist. Pass a stream of this process"});
     stream_->follow(other);
 }
+
+/// The queue's work waits too. The emulator of tests/device shows work that has come too early.
+void SimulatedQueue::follow(void *stream) { wait_for(stream); }
 
 void SimulatedQueue::release_to(void *stream) {
     const auto other = stream_of(stream);
@@ -129,11 +134,12 @@ void SimulatedQueue::copy(void *to, const void *from, std::size_t bytes) {
     add(static_cast<double>(bytes) / bytes_per_s, [=, this, &all]() -> Status {
         auto *target = static_cast<std::byte *>(to);
         const auto *source = static_cast<const std::byte *>(from);
-        if (!to_host) target = all.access(to, bytes);
-        if (!from_host) source = all.access(from, bytes);
+        if (!to_host) target = all.access(device_, to, bytes);
+        if (!from_host) source = all.access(device_, from, bytes);
         if (target == nullptr || source == nullptr) {
             return Error{pcclInternalError, "simulated device " + std::to_string(device_) + ": a copy of " +
-                                                describe(from, bytes) + " to " + describe(to, bytes) + " leaves its allocation"};
+                                                describe(from, bytes) + " to " + describe(to, bytes) +
+                                                " leaves its allocation or this device"};
         }
         watch(std::array{Range{to, bytes}}, [&] { std::memmove(target, source, bytes); });
         if (to_host != from_host) all.count_copy(to_host, bytes);

@@ -25,6 +25,7 @@ public:
 
     void *stream() override { return handle_of(stream_); }
     void wait_for(void *stream) override;
+    void follow(void *stream) override;
     void release_to(void *stream) override;
     void copy(void *to, const void *from, std::size_t bytes) override;
 

@@ -3,9 +3,9 @@
 // The memory of a simulated device cannot be touched by the program: a stray read or write is a segmentation fault. Copies and
 // kernels run later, in the order of their queue, on a thread, after random delays. So a missing wait gives a wrong result.
 //
-// Each stream has a simulated clock. Bytes move at 4 TB/s in the device's memory and at 25 GB/s over the bus, and each launch,
-// copy or event takes 10 microseconds more. A host function counts with its real time. A stream that waits for another one takes
-// the later of their times.
+// Each stream has a simulated clock. Bytes move at 4 TB/s in the device's memory and at 55 GB/s over the bus, and each launch,
+// copy or event takes 10 microseconds more, as on an H200. A host function counts with its real time. A stream that waits for
+// another one takes the later of their times. Pinning takes 0.6 s of real time for each GiB.
 //
 // PCCL_SIMULATED_DEVICES is the number of devices (2), PCCL_SIMULATED_DELAY_US the longest delay (200) and PCCL_SIMULATED_SEED
 // the seed of the delays (1). All functions: any thread.
@@ -48,6 +48,8 @@ typedef enum pccl_sim_step_t {
 } pccl_sim_step_t;
 /** The step after `more` further steps of this kind fails, once. A negative number: none fails. */
 PCCL_SIM_EXPORT void pccl_sim_fail_next(pccl_sim_step_t step, int more);
+/** From now on, each kernel of PCCL first waits this long in real time, as behind a kernel of the program. Copies do not. */
+PCCL_SIM_EXPORT void pccl_sim_delay_kernels(unsigned delay_us);
 /** Kills this process when a copy or a kernel changes the 8 bytes at this address of a device. */
 PCCL_SIM_EXPORT void pccl_sim_kill_at(const void *address);
 
@@ -58,7 +60,8 @@ typedef enum pccl_sim_figure_t {
     pccl_sim_bytes_to_device = 3,  /**< copied from host memory to devices by PCCL's queues since the start */
     pccl_sim_bytes_to_host = 4,    /**< copied from devices to host memory by PCCL's queues since the start */
     pccl_sim_copies_to_device = 5, /**< the number of those copies */
-    pccl_sim_copies_to_host = 6
+    pccl_sim_copies_to_host = 6,
+    pccl_sim_launches = 7 /**< kernels that have run since the start */
 } pccl_sim_figure_t;
 PCCL_SIM_EXPORT uint64_t pccl_sim_figure(pccl_sim_figure_t figure);
 

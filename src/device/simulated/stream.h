@@ -17,7 +17,7 @@
 namespace pccl::device::simulated {
 
 constexpr double kMemoryBytesPerS = 4e12;
-constexpr double kBusBytesPerS = 25e9;
+constexpr double kBusBytesPerS = 55e9;
 /// The simulated time of each launch, copy or event, in addition to the time of its bytes.
 constexpr double kLaunchS = 10e-6;
 

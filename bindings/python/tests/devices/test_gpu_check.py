@@ -7,7 +7,6 @@ import pathlib
 import re
 import subprocess
 import sys
-import time
 
 import pytest
 import standin
@@ -97,15 +96,11 @@ def test_wrong_kernel_is_named_with_its_gpu_and_driver(machine, kernel):
     assert "GPU 1 (emulator" in said and "driver libcuda.so.1 for CUDA" in said
 
 
-def test_first_use_launches_no_kernel(machine):
-    assert checks(machine, 0, 1, **fault("fails")) == ["passed with 0 launches"] * 2
-
-
-def test_each_gpu_has_its_own_verdict_and_a_pass_of_the_streams_is_remembered(machine):
+def test_each_gpu_has_its_own_verdict_and_a_pass_is_remembered(machine):
     bad, good = checks(machine, 0, 1, **fault("no_wait", FAULTY_GPU=0))
-    assert "GPU 0" in bad and good.startswith("passed")
+    assert "GPU 0" in bad and good.startswith("passed") and int(good.split()[2]) > len(KERNELS)
     remembered, repeated = checks(machine, 1, 0, **fault("no_wait"))
-    assert remembered.startswith("passed") and "has ended too early" in repeated
+    assert remembered == "passed with 0 launches" and "has ended too early" in repeated
     assert "has ended too early" in checks(machine, 1, **fault("no_wait", DRIVER=99000))[0], "another driver"
 
 
@@ -118,44 +113,55 @@ def test_check_needs_little_memory_and_a_full_gpu_is_no_verdict(machine):
     ("faulty", "way", "words"),
     [
         ({}, "direct", None),
-        (fault("wrong", "Outer"), "direct", "differs from the host's result"),
+        (fault("wrong", "Outer"), "copied", "differs from the host's result"),
         (fault("no_wait"), "copied", "has ended too early"),
-        (fault("hangs", "Repack"), "direct", "length 549) has not ended within 10s"),
-        (fault("wrong", "Outer", FAULT_ABOVE=300), "direct", "the kernel outer (length"),
-        (fault("wrong", "Repack", FAULT_ABOVE=18), "direct", "The host computes in its place"),
-        (fault("wrong", "Unpack", FAULT_ABOVE=18), "direct", "The host computes in its place"),
+        (fault("hangs", "Repack"), "copied", "has not ended within 10s"),
+        (fault("wrong", "Repack", FAULT_ABOVE=8), "copied", "length 9001) differs"),
+        (fault("wrong", "Unpack", FAULT_ABOVE=8), "copied", "length 9001) differs"),
     ],
-    ids=["none", "wrong", "no wait", "hangs", "long step", "long quantization", "long dequantization"],
+    ids=["none", "wrong", "no wait", "hangs", "long quantization", "long dequantization"],
 )
 def test_training_ends_with_the_bits_of_the_host(machine, faulty, way, words):
     out, err = finish(script(TRAINS, env={**machine, **faulty}))
     assert out.split()[:2] == [way, bits_of_the_host()], err
-    warnings = [line for line in err.splitlines() if "has failed PCCL's check" in line]
+    warnings = [line for line in err.splitlines() if "copied through host memory" in line]
     assert len(warnings) == bool(words) and all(words in line for line in warnings), err
 
 
-def test_start_after_a_failed_launch_trains_through_the_host(machine):
-    first = script(TRAINS, env={**machine, **fault("fails", "Outer")})
-    _, err = first.communicate(timeout=90)
-    assert first.returncode != 0 and re.search(r"the kernel outer \(operation \d+ on float, length 9001\) has failed", err), err
+def test_crash_counts_against_a_kernel_when_it_repeats_there(machine):
+    for kernel in ("Combine", "Outer"):
+        (said,) = checks(machine, 1, **fault("fails", kernel))
+        assert "Any kernel of this process can be the cause" in said and "cudaErrorLaunchFailure" in said
+    assert re.search(r"PCCL's check: the kernel outer .* has failed", checks(machine, 1, **fault("fails", "Outer"))[0])
     out, err = finish(script(TRAINS, env={**machine, **fault("fails", "Outer")}))
     assert out.split()[:2] == ["copied", bits_of_the_host()]
     assert err.count("has failed PCCL's check") == 1 and "in an earlier start" in err and "pccl-doctor" in err
 
 
-@pytest.mark.parametrize(("kind", "words"), [("fails", "cudaErrorLaunchFailure"), ("hangs", "has not ended within 30s")])
-def test_long_launch_that_fails_or_never_ends_is_an_error(machine, kind, words):
+def test_assertion_of_the_program_never_counts_against_a_kernel(machine):
+    for _ in range(2):
+        (said,) = checks(machine, 1, **fault("asserts", "Combine"))
+        assert "Any kernel of this process can be the cause" in said and "cudaErrorAssert" in said
+    assert checks(machine, 1)[0].startswith("passed")
+
+
+def test_crash_of_the_program_is_an_error_of_its_calls_on_the_gpu(machine):
+    """CUDA then no longer says which memory an address belongs to."""
     source = f"""
         import sys; sys.path[:0] = {IMPORT_PATH!r}
-        import contextlib, pccl, pytest, test_cuda
-        model = test_cuda.Array(20_000)
-        named, settings = [("w", test_cuda.view(model, "w", writable=True))], {{"outer_state_device": int(pccl.DeviceType.CUDA)}}
-        with pytest.raises(pccl.PCCLError, match={words!r}):
-            with contextlib.closing(pccl._pccl.Trainer(None, test_cuda.Method.LOCAL, named, settings)) as trainer:
-                trainer.join(60)
-        assert {kind!r} == "fails" or (model.read() == 1).all()  # after a failed launch, CUDA reads nothing
+        import numpy, pccl, pytest, test_cuda
+        (master := pccl.MasterNode("127.0.0.1:0")).run()
+        with master, test_cuda.world(f"127.0.0.1:{{master.port}}", 2) as members:
+            arrays = [test_cuda.Array(), test_cuda.Array()]
+            test_cuda.add(members, arrays)
+            test_cuda.CUDA.emulator_crash()
+            with pytest.raises(pccl.PCCLError, match="cudaErrorLaunchFailure"):
+                members[0].all_reduce(arrays[0], arrays[0], op="SUM")
+            test_cuda.add(members, on_host := [numpy.ones(9), numpy.ones(9)])
+            assert (on_host[0] == 2).all()
     """
-    finish(script(source, env={**machine, **fault(kind, "Outer", FAULT_ABOVE=300)}), limit=90)
+    finish(script(source, env=machine))
+    assert checks(machine, 1)[0].startswith("passed")
 
 
 SUMS = f"""
@@ -188,42 +194,9 @@ def test_call_with_an_address_gets_an_error_from_wrong_streams(machine):
     assert re.search("error .*GPU 1 .* has failed PCCL's check: the wait", out)
 
 
-def test_fault_of_an_unused_kernel_does_no_harm(machine):
-    out, err = sums(machine, **fault("fails", "Repack"))
-    assert "error" not in out and "PCCL's check" not in err
-    assert 0 < int(out.split()[-1]) < 60, "only the kernels of a sum of floats are checked"
-
-
-def test_call_with_an_address_goes_through_the_host_after_a_failed_launch(machine):
-    assert "cudaErrorLaunchFailure" in sums(machine, **fault("fails", "Combine"))[0]
-    out, err = sums(machine, **fault("fails", "Combine"))
-    assert out.split() == ["launches", "0"]
-    assert err.count("has failed PCCL's check") == 1 and "in an earlier start" in err and "cudaErrorLaunchFailure" in err
-
-
-def test_call_on_a_stream_fails_if_its_last_audit_does(machine):
-    source = f"""
-        import sys; sys.path[:0] = {IMPORT_PATH!r}
-        import numpy, os, pccl, pytest, test_cuda, threading
-        (master := pccl.MasterNode("127.0.0.1:0")).run()
-        with test_cuda.world(f"127.0.0.1:{{master.port}}", 2) as (root, member):
-            how = {{"quantization_options": test_cuda.INT8, "timeout": 60}}
-            values = numpy.full(20_000, 5, numpy.float32)
-            threading.Thread(target=lambda: root.broadcast(values, root.peer_id(), **how)).start()
-            stream = test_cuda.MEMORY.pccl_sim_stream_create()
-            with pytest.raises(pccl.PCCLError, match="has not ended within 30s"):
-                member.broadcast(test_cuda.Array(20_000), root.peer_id(), stream=stream, stream_ordered=True, **how)
-            os._exit(0)  # the kernel never ends
-    """
-    finish(script(source, env={**machine, **fault("hangs", "Unpack", FAULT_ABOVE=18)}), limit=90)
-
-
-def test_late_audit_leaves_the_heartbeats_running(machine):
-    """The master removes a peer after 10 s of silence, and the audited launch begins 14 s late."""
-    begin = time.monotonic()
-    out, err = sums(machine, calls=1, count=600_000, **fault("late", "Combine", FAULT_ABOVE=300))
-    assert "error" not in out and "silent" not in err and "PCCL's check" not in err
-    assert time.monotonic() - begin > 14, "no launch was late"
+def test_call_with_an_address_gets_an_error_from_a_wrong_kernel(machine):
+    out, _ = sums(machine, **fault("wrong", "Combine"))
+    assert re.search("error .*GPU 1 .* has failed PCCL's check: the kernel combine", out)
 
 
 @pytest.fixture
@@ -234,8 +207,8 @@ def with_torch(machine, tmp_path):
 
 
 def test_doctor_reports_a_fault_and_clears_it_in_exclusive_mode(machine, with_torch, tmp_path):
-    bad = doctor(machine, **with_torch, **fault("wrong", "Outer", FAULTY_GPU=1, FAULT_ABOVE=300))
-    assert "ok: GPU 0" in bad and re.search("FAILED: GPU 1 .* the kernel outer .length", bad)
+    bad = doctor(machine, **with_torch, **fault("wrong", "Outer", FAULTY_GPU=1))
+    assert "ok: GPU 0" in bad and re.search("FAILED: GPU 1 .* the kernel outer ", bad)
     assert "in an earlier start" in checks(machine, 1)[0]
     good = doctor(machine, **with_torch, EMULATOR_EXCLUSIVE=str(tmp_path / "lock"))
     assert good.count("ok: GPU") == 2

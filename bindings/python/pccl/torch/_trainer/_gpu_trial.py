@@ -9,7 +9,6 @@ from typing import Any
 
 import torch
 
-from ... import _pccl
 from ..._communicator import Communicator
 from ..._descriptors import QuantizationOptions
 from ..._enums import DataType, QuantizationAlgorithm
@@ -64,10 +63,7 @@ def digest_of_training(device: torch.device) -> str:
 
 
 def main() -> None:
-    """Prints a line for pccl-doctor: "direct" or "copied" and the digest, or "skipped" and the reason.
-
-    A second line begins with "fault" if libpccl has found a fault in a GPU kernel during the training.
-    """
+    """Prints a line for pccl-doctor: "direct" or "copied" and the digest, or "skipped" and the reason."""
     device = torch.device("cuda") if torch.cuda.is_available() else None
     if device is None and torch.accelerator.is_available():
         device = torch.accelerator.current_accelerator()
@@ -77,5 +73,3 @@ def main() -> None:
         probe = torch.empty(1, device=device)
         way = "direct" if is_accessible(probe) else "copied"
         print(way, digest_of_training(device), f"with PyTorch {torch.__version__}")
-        if way == "direct" and (fault := _pccl.gpu_problem(probe.data_ptr())):
-            print("fault", fault)
