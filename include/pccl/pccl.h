@@ -439,8 +439,8 @@ typedef struct pcclCommConfig_t {
     /** Connections inside this host. A value other than pcclLocalLinksAuto at one peer suffices for its links.
      * PCCL_LOCAL_LINKS=tcp in the environment has the same effect as pcclLocalLinksTcp. */
     pcclLocalLinks_t local_links;
-    /** Largest number of bytes of pinned host memory through which data of devices passes. It is allocated at the first use of a
-     * device, and kept. At least 4 MiB; 0: 64 MiB. */
+    /** Largest number of bytes of pinned host memory through which data of devices passes. It is allocated as calls need it, and
+     * kept. A reduction is fastest if its input and its result fit. At least 4 MiB; 0: 4 GiB. */
     uint64_t pinned_bytes;
     const char *name; /**< this peer's name in the status of the run, at most 128 bytes; NULL: that of the host */
     /** The name of this peer's site: peers with the same name have fast connections between them, and share slower ones to other

@@ -7,7 +7,7 @@
 #include "api/structures.h"
 #include "collective/repair_plan.h"
 #include "op/quantization.h"
-#include "peer/ops/device_work.h"
+#include "peer/ops/device_call.h"
 #include "peer/ops/sparse_device.h"
 #include "peer/ops/sparse_input.h"
 

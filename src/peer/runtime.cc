@@ -65,9 +65,9 @@ void PendingCall::wait_with(WaitHook hook) {
 
 Runtime::Runtime(const Options &options)
     : thread_(IoThread::get(options.io_threads)), options_(options), peer_(peer_options(options)),
-      links_(thread_->loop(), *this, options_), pinned_(options.pinned_bytes),
-      device_queues_(std::make_shared<DeviceQueues>(pinned_, IoPost(thread_->loop()))), engine_(*this, links_),
-      progress_reporter_(engine_, links_), self_report_(options.name, options.version),
+      links_(thread_->loop(), *this, options_), pinned_(PinnedMemory::bytes_for_chunks(options.pinned_bytes)),
+      device_queues_(std::make_shared<DeviceQueues>(pinned_, options.pinned_bytes - pinned_.bytes(), IoPost(thread_->loop()))),
+      engine_(*this, links_), progress_reporter_(engine_, links_), self_report_(options.name, options.version),
       tracer_(options.trace_folder, [this](const std::string &path) { self_report_.set_trace(path); }),
       transfer_(*this, links_, pinned_), prober_(*this, links_), messages_(links_, office_), fetch_(*this, links_),
       advertised_(
@@ -331,6 +331,7 @@ void Runtime::tick() {
     }
     feed(PeerTick{blocked_});
     post_ready_inputs();
+    device_queues_->free_done();
     links_.tick(now, master_.up_since());
     look_for_leave_file(now);
     report_wait(now);
@@ -522,7 +523,8 @@ void Runtime::finish(CallId id, const Complete &complete) {
     call->revision = complete.revision;
     call->lineage = complete.lineage;
     record_end(*call, now);
-    if (call->operates && !call->reduce.device && call->awaited.load(std::memory_order_relaxed) && engine_.near())
+    if (call->committed && call->reduce.device) call->reduce.device->commit();
+    if (call->operates && !call->reduce.has_device_steps() && call->awaited.load(std::memory_order_relaxed) && engine_.near())
         thread_->rest();
     published_.end_call(complete.world);
     call->end();

@@ -24,7 +24,7 @@
 #include "peer/io_thread.h"
 #include "peer/link/link_table.h"
 #include "peer/link/options.h"
-#include "peer/ops/device_work.h"
+#include "peer/ops/device_call.h"
 #include "peer/ops/engine.h"
 #include "peer/ops/progress_reporter.h"
 #include "peer/published_state.h"

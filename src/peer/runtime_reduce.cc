@@ -103,16 +103,12 @@ CallPtr Runtime::reduce(Tag tag, const ReduceRequest &request, bool waits, std::
     if (waits && !own.is_small()) own.accepted = &call->accepted;
     own.refusal = request.refusal;
     if (const Status prepared = prepare(tag, own); !prepared) return refuse(prepared.error());
-    if (own.device) {
-        const auto ready = own.device->input_ready();
-        if (!ready) return refuse(ready.error());
-        if (!*ready) {
-            post_when_ready(call, tag);
-            return call;
-        }
+    if (own.device && !(waits ? own.device->gets_ready(own) : own.device->is_ready(own))) {
+        post_when_ready(call, tag);
+        return call;
     }
     // A small operation sends its input when it starts, so its launch need not wake the I/O thread.
-    if (!own.device && !(own.streams && own.sparse) && (waits || own.is_small())) {
+    if (!own.has_device_steps() && !(own.streams && own.sparse) && (waits || own.is_small())) {
         record_caller();
         const CallId id{next_call_++};
         const auto start = [&] {
@@ -127,7 +123,7 @@ CallPtr Runtime::reduce(Tag tag, const ReduceRequest &request, bool waits, std::
 }
 
 void Runtime::await(PendingCall &call) {
-    if (!call.ended() && !call.awaited.load(std::memory_order_relaxed) && !call.reduce.device && !forked()) {
+    if (!call.ended() && !call.awaited.load(std::memory_order_relaxed) && !call.reduce.has_device_steps() && !forked()) {
         call.await_here();
         thread_->run_here(
             stay_for(call.reduce), [] {}, [&] { return call.ended(); });
@@ -141,7 +137,7 @@ Status Runtime::prepare(Tag tag, ReduceRequest &request) {
     if (!request.use.place.host()) {
         const auto *driver = device::driver();
         if (driver && !device_reported_.exchange(true)) self_report_.set_device(driver->describe(request.use.place.device));
-        return DeviceWork::begin(device_queues_, residuals_, tag, request);
+        return DeviceCall::begin(device_queues_, residuals_, tag, request);
     }
     if (request.use.stream) {  // managed and pinned memory
         const void *const send = request.send.bytes() > 0 ? request.send.read(0) : nullptr;
@@ -162,21 +158,21 @@ Status Runtime::prepare(Tag tag, ReduceRequest &request) {
 void Runtime::post_when_ready(const CallPtr &call, Tag tag) {
     record_caller();
     const CallId id{next_call_++};
-    call->reduce.device->when_input_ready([this, post = device_queues_->post()] { post([this] { post_ready_inputs(); }); });
+    call->reduce.device->notify([this, post = device_queues_->post()] { post([this] { post_ready_inputs(); }); });
     run_on_io_thread([this, call, id, tag] {
         waiting_inputs_[id] = {call, tag};
         post_ready_inputs();
     });
 }
 
-/// If a device has failed, its operation is posted as well: its first step reports the failure to all members.
+/// If a device has failed, its operation is posted as well, so that it fails at all members.
 void Runtime::post_ready_inputs() {
     if (waiting_inputs_.empty()) return;
     std::map<CallId, WaitingInput> ready;
     for (auto next = waiting_inputs_.begin(); next != waiting_inputs_.end();) {
         const auto waiting = next++;
-        const auto passed = waiting->second.call->reduce.device->input_ready();
-        if (!passed || *passed) ready.insert(waiting_inputs_.extract(waiting));
+        ReduceRequest &request = waiting->second.call->reduce;
+        if (request.device->is_ready(request)) ready.insert(waiting_inputs_.extract(waiting));
     }
     for (const auto &[id, input] : ready) {
         enter(id, input.call);

@@ -15,6 +15,7 @@
 #include <chrono>
 #include <cstdlib>
 #include <functional>
+#include <future>
 #include <random>
 #include <thread>
 #include <vector>
@@ -40,6 +41,20 @@ pcclReduceOptions_t defaults() {
     tools::require("pcclReduceOptionsInit", pcclReduceOptionsInit(&options));
     return options;
 }
+
+pcclReduceOptions_t on_device() {
+    pcclReduceOptions_t options = defaults();
+    options.reduce_on = pcclReduceOnDevice;
+    return options;
+}
+
+/// How much a figure of the simulated device has grown since this object was made.
+struct Growth {
+    pccl_sim_figure_t figure;
+    std::uint64_t before = pccl_sim_figure(figure);
+
+    std::uint64_t operator()() const { return pccl_sim_figure(figure) - before; }
+};
 
 struct Outcome {
     pcclResult_t code = pcclSuccess;
@@ -117,11 +132,12 @@ TEST_F(DeviceReduce, FailedAllocationIsAnErrorOfThatCallOnly) {
         if (i == 0) {
             for (const auto step : {pccl_sim_pinned_allocation, pccl_sim_allocation}) {
                 pccl_sim_fail_next(step, 0);
-                const auto outcome = reduce(i, values.get(), values.get(), sum_of(kCount));
+                const auto outcome = reduce(i, values.get(), values.get(), sum_of(kCount), on_device());
                 EXPECT_NE(outcome.code, pcclSuccess);
                 EXPECT_THAT(outcome.why, HasSubstr("memory"));
                 EXPECT_EQ(values.wrong(1), 0u);
             }
+            pccl_sim_fail_next(pccl_sim_pinned_allocation, 0);  // One member then works on chunks.
             failed = true;
         }
         while (!failed)
@@ -136,7 +152,7 @@ TEST_F(DeviceReduce, FailedAllocationIsAnErrorOfThatCallOnly) {
 TEST_F(DeviceReduce, FailedDeviceEndsTheOperationAtAllMembers) {
     join(2);
     for (const auto &quantization : {pcclQuantizationOptions_t{}, {pcclUint8, pcclQuantMinMax}}) {
-        for (int step = 0; step < 24; step += 3) {
+        for (int step = 0; step < 12; ++step) {
             SCOPED_TRACE("step " + std::to_string(step));
             std::atomic<int> failures{0};
             pccl_sim_fail_next(pccl_sim_work, step);
@@ -144,7 +160,7 @@ TEST_F(DeviceReduce, FailedDeviceEndsTheOperationAtAllMembers) {
                 DeviceArray send(kCount, 1), receive(kCount);
                 auto d = sum_of(kCount);
                 d.quantization_options = quantization;
-                Outcome outcome = reduce(i, send.get(), receive.get(), d);
+                Outcome outcome = reduce(i, send.get(), receive.get(), d, on_device());
                 if (outcome.code == pcclInternalError) {
                     ++failures;
                     EXPECT_THAT(outcome.why, HasSubstr("a test made this work fail"));
@@ -161,21 +177,99 @@ TEST_F(DeviceReduce, FailedDeviceEndsTheOperationAtAllMembers) {
     }
 }
 
+/// The two members make two copies each: that of the input, and that of the result.
+TEST_F(DeviceReduce, FailedCopyOfAWholeBufferIsNamed) {
+    join(2);
+    for (int step = 0; step < 4; ++step) {
+        SCOPED_TRACE("step " + std::to_string(step));
+        const bool is_committed = step >= 2;
+        std::atomic<int> failures{0};
+        pccl_sim_fail_next(pccl_sim_work, step);
+        each([&](std::size_t i) {
+            DeviceArray values(kCount, 1);
+            const Outcome outcome = reduce(i, values.get(), values.get(), sum_of(kCount));
+            if (outcome.code == pcclInternalError) {
+                ++failures;
+                EXPECT_THAT(outcome.why, HasSubstr("a test made this work fail"));
+                EXPECT_EQ(outcome.why.find("must not be repeated") != std::string::npos, is_committed);
+            } else {
+                EXPECT_EQ(outcome.code, is_committed ? pcclSuccess : pcclRankConnectionLost) << outcome.why;
+            }
+            EXPECT_EQ(values.wrong(outcome.code == pcclSuccess ? 2 : 1), 0u);
+        });
+        EXPECT_EQ(failures, 1);
+    }
+}
+
+TEST_F(DeviceReduce, PlainSumNeedsTwoCopiesAndNoMemoryOfTheDevice) {
+    join(2);
+    DeviceArray values[] = {DeviceArray(kCount, 1), DeviceArray(kCount, 2)};
+    const Growth to_host{pccl_sim_copies_to_host}, to_device{pccl_sim_copies_to_device}, launches{pccl_sim_launches};
+    pccl_sim_fail_next(pccl_sim_allocation, 0);
+    each([&](std::size_t i) {
+        const Outcome outcome = reduce(i, values[i].get(), values[i].get(), sum_of(kCount));
+        EXPECT_EQ(outcome.code, pcclSuccess) << outcome.why;
+        EXPECT_EQ(outcome.report.device_copy_bytes, 2 * kCount * sizeof(float));
+        EXPECT_EQ(values[i].wrong(3), 0u);
+    });
+    pccl_sim_fail_next(pccl_sim_allocation, -1);
+    EXPECT_EQ(to_host(), 2u);
+    EXPECT_EQ(to_device(), 2u);
+    EXPECT_EQ(launches(), 0u);
+}
+
+TEST_F(DeviceReduce, OverlappingCallsAreRefusedAlthoughTheirCopiesAreApart) {
+    join(2);
+    DeviceArray values(kCount, 1);
+    // The call whose copy ends last is refused. The other one waits for the second member until the abort.
+    const auto call = [&](std::uint64_t tag) {
+        const Outcome outcome = reduce(0, values.get(), values.get(), sum_of(kCount, tag));
+        EXPECT_NE(outcome.code, pcclSuccess);
+        pcclAbort(comms[0].get());
+        return outcome.why;
+    };
+    auto first = std::async(std::launch::async, call, 1);
+    const std::string second = call(2);
+    EXPECT_THAT(first.get() + second, HasSubstr("overlap"));
+    EXPECT_EQ(values.wrong(1), 0u);
+}
+
+/// A launch for each step on a chunk would make 96 for each member.
+TEST_F(DeviceReduce, LateKernelsOfQuantizedChunksShareLaunches) {
+    constexpr std::size_t kMany = 32 * kCount;
+    join(2);
+    pccl_sim_delay_kernels(20'000);
+    const Growth launches{pccl_sim_launches};
+    each([&](std::size_t i) {
+        DeviceArray values(kMany, 1);
+        auto descriptor = sum_of(kMany);
+        descriptor.quantization_options = {pcclInt8, pcclQuantBlockScale};
+        auto options = defaults();
+        options.algorithm = pcclAlgorithmRing;
+        const Outcome outcome = reduce(i, values.get(), values.get(), descriptor, options);
+        EXPECT_EQ(outcome.code, pcclSuccess) << outcome.why;
+        EXPECT_EQ(values.wrong(values.read().front()), 0u);
+        EXPECT_NEAR(values.read().front(), 2, 0.02);
+    });
+    pccl_sim_delay_kernels(0);
+    EXPECT_LE(launches(), 2 * 32u);
+}
+
 /// The root has nothing to receive, so it has finished its part before its device reads the input.
 TEST_F(DeviceReduce, FailedDeviceOfARootEndsTheBroadcast) {
     join(2);
     pcclPeerId_t root{};
     tools::require("pcclGetPeerId", pcclGetPeerId(comms[0].get(), &root));
-    constexpr std::size_t kFew = 1000;
-    for (const auto algorithm : {pcclAlgorithmTree, pcclAlgorithmOneHop, pcclAlgorithmRing}) {
+    for (const auto &[algorithm, count] :
+         {std::pair(pcclAlgorithmTree, kCount / 1000), {pcclAlgorithmOneHop, kCount / 10}, {pcclAlgorithmRing, kCount / 10}}) {
         SCOPED_TRACE(algorithm);
-        DeviceArray at_root(kFew, 1);
-        std::vector<float> at_other(kFew);
+        DeviceArray at_root(count, 1);
+        std::vector<float> at_other(count);
         pccl_sim_fail_next(pccl_sim_work, 0);
-        each([&](std::size_t i) {
+        each([&, algorithm = algorithm](std::size_t i) {
             auto options = defaults();
             options.algorithm = algorithm;
-            const auto descriptor = sum_of(kFew);
+            const auto descriptor = sum_of(at_other.size());
             void *const buffer = i == 0 ? static_cast<void *>(at_root.get()) : at_other.data();
             EXPECT_EQ(pcclBroadcast(buffer, buffer, &descriptor, &root, &options, comms[i].get(), nullptr),
                       i == 0 ? pcclInternalError : pcclRankConnectionLost);
@@ -194,7 +288,7 @@ TEST_F(DeviceReduce, AbortRestoresBuffersWithCopiesInFlight) {
         });
         each([&](std::size_t i) {
             DeviceArray values(kCount, 1);
-            const auto outcome = reduce(i, values.get(), values.get(), sum_of(kCount));
+            const auto outcome = reduce(i, values.get(), values.get(), sum_of(kCount), round % 2 == 0 ? defaults() : on_device());
             if (outcome.code != pcclSuccess) {
                 EXPECT_EQ(outcome.code, pcclRankConnectionLost) << outcome.why;
             }
@@ -256,7 +350,7 @@ TEST_F(DeviceReduce, LateStreamDelaysNoLaunchAndCanBeAborted) {
 }
 
 TEST_F(DeviceReduce, PinnedMemoryStaysWithinItsLimit) {
-    constexpr std::uint64_t kPinned = 4 << 20;
+    constexpr std::uint64_t kPinned = 20 << 20;  // Half of it holds the whole buffers of one operation.
     const std::uint64_t before = pccl_sim_figure(pccl_sim_pinned_bytes);
     join(2, kPinned);
     each([&](std::size_t i) {

@@ -1,5 +1,5 @@
 // The pinned memory of a communicator: its limit, and ranges that are freed in any order.
-#include "peer/memory/pinned_memory.h"
+#include "peer/memory/mirror_memory.h"
 
 #include <algorithm>
 #include <random>
@@ -21,12 +21,14 @@ public:
     Result<device::Memory> allocate_pinned(std::size_t bytes) override {
         if (fails) return Error{pcclInternalError, "none is left."};
         ++allocations;
+        pinned += bytes;
         return device::Memory(new std::byte[bytes], [](std::byte *memory) { delete[] memory; });
     }
     Result<std::unique_ptr<device::Queue>> make_queue(int) override { return Error{}; }
 
     bool fails = false;
     int allocations = 0;
+    std::size_t pinned = 0;
 };
 
 constexpr std::size_t kUnit = PinnedMemory::kGranularity, kUnits = 64;
@@ -75,6 +77,24 @@ TEST(PinnedMemory, JoinsFreedRangesAgain) {
         EXPECT_FALSE(memory.crowded());
         EXPECT_NE(memory.get(kUnits * kUnit), nullptr) << "the block is in pieces";
     }
+}
+
+TEST(MirrorMemory, GrowsUpToItsLimitAndIsUsedAgain) {
+    constexpr std::size_t kMiB = 1 << 20, kLimit = 60 * kMiB;
+    FakeDriver driver;
+    MirrorMemory memory(kLimit);
+    EXPECT_EQ(memory.get(kLimit + 1, driver), nullptr);
+    driver.fails = true;
+    EXPECT_EQ(memory.get(1, driver), nullptr);
+    driver.fails = false;
+    for (int round = 0; round < 3; ++round) {
+        const std::vector held{memory.get(0, driver), memory.get(25 * kMiB, driver), memory.get(15 * kMiB, driver),
+                               memory.get(12 * kMiB, driver)};
+        EXPECT_THAT(held, testing::Each(testing::NotNull()));
+        EXPECT_EQ(memory.get(8 * kMiB, driver), nullptr);
+        EXPECT_EQ(driver.allocations, 3);
+    }
+    EXPECT_EQ(driver.pinned, kLimit);
 }
 
 }  // namespace

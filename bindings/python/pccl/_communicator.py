@@ -69,7 +69,7 @@ class Communicator(Closing, OperatorCalls, SparseCalls, OfThisProcess):
         certificate_file: Your own PKI instead of a join string: a PEM file with this peer's certificate, with the next two.
         key_file: PEM file with its private key.
         authority_file: PEM file with the authority that signs the master's certificate.
-        pinned_bytes: Most pinned host memory that tensors of a device pass through. 0: 64 MiB.
+        pinned_bytes: Most pinned host memory that tensors of a device pass through. 0: 4 GiB.
         name: This peer's name in the status of the run. None: that of the host.
         site: The name of this peer's site: large all-reduces send less between sites. None: that in PCCL_SITE, or as measured.
         io_threads: Worker threads for the bytes of large calls over TCP. 1: none. 0: PCCL_IO_THREADS, or as many as are needed.

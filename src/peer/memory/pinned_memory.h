@@ -1,9 +1,10 @@
-// The pinned host memory of a communicator: data of devices passes through it. Any thread.
+// A block of pinned host memory, through which data of devices passes. Any thread.
 //
-// It is one block of limited size, allocated at the first use of a device and kept. A user that gets no memory continues with
-// ordinary memory: copies then take longer, and nothing waits for another user.
+// It is allocated at its first use, and kept. A user that gets no memory continues with ordinary memory: copies then take longer,
+// and nothing waits for another user.
 #pragma once
 
+#include <algorithm>
 #include <cstddef>
 #include <cstdint>
 #include <map>
@@ -18,11 +19,17 @@ namespace pccl::peer {
 
 class PinnedMemory {
 public:
-    static constexpr std::size_t kDefaultBytes = std::size_t{64} << 20;
+    /// This limit covers all pinned memory of a communicator.
+    static constexpr std::size_t kDefaultBytes = std::size_t{4} << 30;
+    static constexpr std::size_t kMostForChunks = std::size_t{64} << 20;
     static constexpr std::size_t kLeastBytes = std::size_t{4} << 20;
     static constexpr std::size_t kGranularity = std::size_t{4} << 10;  ///< the size of a buffer is a multiple of this
 
-    explicit PinnedMemory(std::size_t bytes = kDefaultBytes) : state_(std::make_shared<State>(bytes)) {}
+    explicit PinnedMemory(std::size_t bytes = kMostForChunks) : state_(std::make_shared<State>(bytes)) {}
+
+    /// Returns the part of a communicator's limit that is for single chunks. MirrorMemory has the rest.
+    static std::size_t bytes_for_chunks(std::size_t limit) { return std::clamp(limit / 2, kLeastBytes, kMostForChunks); }
+    std::size_t bytes() const { return state_->bytes; }
 
     /// Allocates the block if there is none yet. Error: the system does not give that much pinned memory.
     Status open(device::Driver &driver);

@@ -8,7 +8,7 @@
 namespace pccl::peer {
 
 std::shared_ptr<ChunkSteps> ChunkSteps::make(ReduceRequest &request, BufferPool &pool, const void *owner, StepRules rules) {
-    if (request.device) return std::make_shared<DeviceSteps>(request, pool, owner, rules);
+    if (request.has_device_steps()) return std::make_shared<DeviceSteps>(request, pool, owner, rules);
     return std::make_shared<HostSteps>(request, pool, owner, rules);
 }
 

@@ -10,8 +10,8 @@ namespace pccl::peer {
 using op::Span;
 
 DeviceSteps::DeviceSteps(ReduceRequest &request, BufferPool &pool, const void *owner, StepRules rules)
-    : ChunkSteps(request, pool, owner, rules), work_(request.device), queue_(work_->queue()),
-      saves_(!finals_stay_ && !request.expendable), was_on_device_(request.reduced_on_device) {
+    : ChunkSteps(request, pool, owner, rules), work_(std::static_pointer_cast<DeviceWork>(request.device)),
+      queue_(work_->queue()), saves_(!finals_stay_ && !request.expendable), was_on_device_(request.reduced_on_device) {
     if (rules.adds_on_host) request.reduced_on_device = false;
     work_->use();
 }
@@ -31,16 +31,18 @@ void DeviceSteps::written(const Done &done) {
     if (done) done();
 }
 
+void DeviceSteps::post_look(const IoPost &post, const std::weak_ptr<DeviceSteps> &self) {
+    post([self] {
+        const auto steps = self.lock();
+        if (!steps) return;
+        steps->called_back_ = false;
+        steps->look();
+    });
+}
+
 void DeviceSteps::call_back() {
     if (steps_.empty() || std::exchange(called_back_, true)) return;
-    queue_.call([self = weak_from_this(), post = work_->post()] {
-        post([self] {
-            const auto steps = self.lock();
-            if (!steps) return;
-            steps->called_back_ = false;
-            steps->look();
-        });
-    });
+    queue_.call([self = weak_from_this(), post = work_->post()] { post_look(post, self); });
 }
 
 /// Returns the number of steps that were done.
@@ -58,14 +60,17 @@ Result<std::size_t> DeviceSteps::run() {
 }
 
 void DeviceSteps::look() {
-    if (cancelled_ || steps_.empty()) return;
+    if (cancelled_ || (steps_.empty() && unlaunched_.empty())) return;
     const auto done = run();
+    const bool launches = done && steps_.empty() && !unlaunched_.empty();
+    if (launches) launch_all();
     if (done) call_back();
-    if (!advanced || (done && *done == 0)) return;
+    if (!advanced || (done && *done == 0 && !launches)) return;
     advanced(done ? Status() : Status(done.error()));
 }
 
 void DeviceSteps::drain() {
+    launch_all();
     while (!steps_.empty()) {
         if (!queue_.drain() || !run()) return;
     }
@@ -77,6 +82,7 @@ void DeviceSteps::cancel() {
     for (Step &step : steps_)
         work_->keep(std::move(step.uses));
     steps_.clear();
+    unlaunched_.clear();
 }
 
 void DeviceSteps::put_back(const std::function<bool(std::size_t chunk)> & /*stays*/) {
@@ -110,8 +116,7 @@ Payload DeviceSteps::sealed(Span span, Form form, const Buffer &chunk, Receivers
     return payload(span, form, kept.get(), kept, to.count > 0 ? checksum(kept.get(), size, to.guarded) : 0);
 }
 
-/// Only pinned memory can be kept, so a copy from or to ordinary memory must end here. It has ended already unless it waits
-/// behind an audit.
+/// Only pinned memory can be kept, so a copy from or to ordinary memory must end here.
 void DeviceSteps::use(const Buffer &memory) {
     if (work_->pinned().holds(memory.get()))
         uses_.push_back(memory);
@@ -164,9 +169,8 @@ void DeviceSteps::save(Span span) {
 const std::byte *DeviceSteps::input_apart(Span span) {
     const std::byte *input = request_.input(span.begin);
     if (!request_.in_place()) return input;
-    if (saves_) return work_->saved(request_.in_bytes(span.begin - request_.overwritten().begin));
-    std::byte *const copy = request_.expendable ? const_cast<std::byte *>(work_->saved(0)) : work_->sum();
-    queue_.copy(copy, input, request_.in_bytes(span.count));
+    std::byte *const copy = work_->saved(request_.expendable ? 0 : request_.in_bytes(span.begin - request_.overwritten().begin));
+    if (!saves_) queue_.copy(copy, input, request_.in_bytes(span.count));
     return copy;
 }
 
@@ -181,13 +185,8 @@ void DeviceSteps::start(Chunk chunk, Form form, Receivers to, const Send &send) 
             queue_.copy(request_.output(span.begin), input, request_.in_bytes(span.count));
         return read_and_send(span, form, input, to, send);
     }
-    queue_.quantize_input(spec().quantization, spec().type, work_->received(), input, span.count,
-                          rules_.rounds_inputs ? request_.feedback(span.begin) : kernel::Feedback{});
-    if (only_gathers()) {
-        save(span);
-        queue_.dequantize_output(spec().quantization, spec().type, request_.output(span.begin), work_->received(), span.count);
-    }
-    read_and_send(span, form, work_->received(), to, send);
+    launch_later({PackedStep::Kind::begin, span, nullptr, to, send, {}});
+    if (to.count == 0) launch_all();  // The operation is committed, and ends now.
 }
 
 /// Reads this member's input if it is an operand, and its residual if the step `rounds`. The host then computes.
@@ -211,7 +210,7 @@ void DeviceSteps::add_on_host(Span span, Operands operands, bool rounds, Compute
 void DeviceSteps::add_on_device(Span span, const Operands &operands) {
     const auto &how = spec();
     std::byte *const sum = work_->sum();
-    std::byte *const received = work_->received();
+    std::byte *const received = work_->received().data();
     for (std::size_t i = 0; i + 1 < operands.size(); ++i) {
         to_device(received, operands[i].bytes, bytes_of(operands[i].form, span.count));
         if (how.quantized() && i == 0)
@@ -235,10 +234,7 @@ bool DeviceSteps::add_and_forward(Chunk chunk, const Arrival &partial, Form form
         add_and_forward(chunk, {{partial.keep, form}, {nullptr, Form::plain, true}}, Form::wide, to, send);
         return true;
     }
-    to_device(work_->received(), partial.keep, bytes_of(form, span.count));
-    queue_.requantize(spec().quantization, spec().type, spec().op, work_->received(), request_.input(span.begin), span.count,
-                      request_.feedback(span.begin));
-    read_and_send(span, form, work_->received(), to, send);
+    launch_later({PackedStep::Kind::hop, span, partial.keep, to, send, {}});
     return true;
 }
 
@@ -262,11 +258,7 @@ bool DeviceSteps::finish(Chunk chunk, const Arrival &partial, Form form, Receive
         finish(chunk, {{partial.keep, form}, {nullptr, Form::plain, true}}, {to, {}}, send, done);
         return true;
     }
-    save(span);
-    to_device(work_->received(), partial.keep, bytes_of(form, span.count));
-    queue_.requantize_final(spec().quantization, spec().type, spec().op, work_->received(), input_apart(span),
-                            request_.output(span.begin), span.count, request_.world, request_.feedback(span.begin));
-    read_and_send(span, form, work_->received(), to, send, done);
+    launch_later({PackedStep::Kind::end, span, partial.keep, to, send, done});
     return true;
 }
 
@@ -290,9 +282,9 @@ void DeviceSteps::finish(Chunk chunk, Operands operands, const Onward &onward, c
         queue_.finish(spec().type, spec().op, output, work_->sum(), span.count, request_.world);
         return read_and_send(span, Form::plain, output, onward.plain, send, done);
     }
-    queue_.finish_one_hop(spec().quantization, spec().type, spec().op, work_->received(), work_->sum(), input_apart(span), output,
-                          span.count, request_.world, request_.feedback(span.begin));
-    read_and_send(span, Form::packed, work_->received(), onward.packed, send, done);
+    queue_.finish_one_hop(spec().quantization, spec().type, spec().op, work_->received().data(), work_->sum(), input_apart(span),
+                          output, span.count, request_.world, request_.feedback(span.begin));
+    read_and_send(span, Form::packed, work_->received().data(), onward.packed, send, done);
 }
 
 void DeviceSteps::store_and_forward(Chunk chunk, const Arrival &final, Form form, const Onward &onward, const Send &send,
@@ -311,10 +303,7 @@ void DeviceSteps::store_and_forward(Chunk chunk, const Arrival &final, Form form
         send(std::move(next));
     }
     if (form == Form::plain) return write(span, final.keep, done);
-    save(span);
-    to_device(work_->received(), final.keep, final.header.bytes);
-    queue_.dequantize_output(spec().quantization, spec().type, request_.output(span.begin), work_->received(), span.count);
-    written(done);
+    launch_later({PackedStep::Kind::store, span, final.keep, {}, {}, done});
 }
 
 void DeviceSteps::forward_result(Chunk chunk, Receivers to, const Send &send) {

@@ -19,8 +19,8 @@ class DeviceSteps final : public ChunkSteps, public std::enable_shared_from_this
 public:
     DeviceSteps(ReduceRequest &request, BufferPool &pool, const void *owner, StepRules rules);
 
-    /// More chunks would take pinned memory from other operations.
-    std::size_t lead(std::size_t links) const override { return links == 1 ? 4 : 2; }
+    /// More chunks would take pinned memory from other operations. Quantized chunks are small, and several share a launch.
+    std::size_t lead(std::size_t links) const override { return links > 1 ? 2 : spec().quantized() ? 16 : 4; }
     Intake room_for_partial(Chunk chunk, Form form, bool /*may_place*/) override {
         return room_for_operand(bytes_of(form, chunk.span.count));
     }
@@ -53,7 +53,24 @@ private:
         DeviceQueues::Kept uses;  ///< pinned memory that its work uses
         Done done;
     };
+    /// A step on a quantized chunk that needs one kernel.
+    struct PackedStep {
+        enum class Kind : std::uint8_t { begin, hop, end, store };
+        Kind kind = Kind::begin;
+        op::Span span;
+        Buffer arrived;  ///< It is null for a chunk that begins here.
+        Receivers to;
+        Send send;
+        Done done;
+    };
 
+    // These functions are defined in device_launches.cc.
+    void launch_later(PackedStep step);
+    bool continues(op::Span span, op::Span next) const;
+    void launch_all();
+    void launch(std::span<const PackedStep> steps, op::Span span);
+
+    static void post_look(const IoPost &post, const std::weak_ptr<DeviceSteps> &self);
     Buffer room(std::size_t bytes);
     Intake room_to_receive(std::size_t bytes, bool goes_to_device);
     Buffer parked(const Buffer &chunk, std::size_t bytes);
@@ -78,6 +95,7 @@ private:
     const bool saves_;          ///< Input that the result overwrites is copied first.
     const bool was_on_device_;  ///< The call began with arithmetic on the device, to which a repair returns.
     std::deque<Step> steps_;    ///< queued and not yet continued
+    std::vector<PackedStep> unlaunched_;
     DeviceQueues::Kept uses_;   ///< of the step that is being queued
     bool called_back_ = false;  ///< the driver will post a look()
     bool cancelled_ = false;

@@ -2,47 +2,56 @@
 #include "peer/ops/device_work.h"
 
 #include <algorithm>
+#include <bit>
 
+#include "collective/ring_plan.h"
 #include "device/allocation.h"
+
 namespace pccl::peer {
 
-Status DeviceWork::begin(const std::shared_ptr<DeviceQueues> &queues, Residuals &residuals, Tag tag, ReduceRequest &request) {
-    // Stream 2 is that of the calling thread, and another thread can await the operation.
-    if (reinterpret_cast<std::uintptr_t>(request.use.stream) == 2) request.use.ordered = false;
-    auto queue = queues->take(request.use.place.device);
-    if (!queue) return queue.error();
-    const std::shared_ptr<DeviceWork> work(new DeviceWork(queues, *queue, request.use));
-    const auto &spec = request.spec;
-    // By default the host adds plain data, because a kernel for each chunk waits behind all other kernels of the device.
-    request.reduced_on_device =
-        spec.quantized() || (spec.combines() && spec.type < op::Type::i4 && request.use.reduce_on == ReduceOn::device);
+Result<std::shared_ptr<DeviceWork>> DeviceWork::make(const std::shared_ptr<DeviceQueues> &queues,
+                                                     const std::shared_ptr<device::Queue> &queue, Residuals &residuals, Tag tag,
+                                                     ReduceRequest &request) {
+    std::shared_ptr<DeviceWork> work(new DeviceWork(queues, queue, request.use));
+    PCCL_TRY(queues->pinned().open(*device::driver()));
+    if (request.reduced_on_device || request.check_finite) PCCL_TRY(work->begin_rooms(request));
     PCCL_TRY(work->begin_undo(request));
-    if (spec.error_feedback && !request.residual) PCCL_TRY(work->begin_feedback(residuals, tag, request));
-    if (request.use.stream) work->queue().wait_for(request.use.stream);
-    if (request.check_finite) PCCL_TRY(work->check_finite(request));
-    work->input_ = work->queue().mark();
-    request.device = work;
+    if (request.spec.error_feedback && !request.residual) PCCL_TRY(work->begin_feedback(residuals, tag, request));
+    return work;
+}
+
+/// The sizes are powers of two, so that the driver can give the memory to calls of similar sizes again.
+Status DeviceWork::begin_rooms(const ReduceRequest &request) {
+    // This is the largest chunk of any plan, in each of its forms.
+    constexpr std::size_t kChunkBytes = 4 * collective::RingPlan::kMaxChunk;
+    constexpr std::size_t kMostBytesOfElement = 16;
+    const std::size_t count = std::max({request.spec.count, request.inputs().count, request.outputs().count});
+    const std::size_t all = std::bit_ceil((count + op::kMaxScaleBlock) * kMostBytesOfElement);
+    const std::size_t received = std::min(all, request.spec.quantized() ? 3 * kChunkBytes : kChunkBytes);
+    const auto memory = allocate(received + std::min(all, kChunkBytes), "the chunks of an operation");
+    if (!memory) return memory.error();
+    kept_.push_back(*memory);
+    received_ = {memory->get(), received};
     return {};
 }
 
-DeviceWork::~DeviceWork() { leave(); }
-
 Result<device::Memory> DeviceWork::allocate(std::size_t bytes, const char *what_for) {
-    auto memory = device::allocate(queue_->device, bytes);
+    auto memory = device::allocate(use_.place.device, bytes);
     if (memory) return memory;
     return Error{memory.error().code, "no memory for " + std::string(what_for) + ": " + memory.error().what};
 }
 
 Status DeviceWork::begin_undo(const ReduceRequest &request) {
     op::Span span = request.overwritten();
-    // An expendable input is copied one chunk at a time, and only for the kernels that quantize.
-    if (request.expendable) span.count = request.spec.quantized() ? std::min<std::size_t>(span.count, wire::kMaxChunkBytes) : 0;
+    // An expendable input is copied for one launch at a time, and only for the kernels that quantize.
+    if (request.expendable) span.count = request.spec.quantized() ? std::min(span.count, kMostElements) : 0;
     if (span.count == 0) return {};
     auto memory =
         allocate(request.in_bytes(span.count), "the copy of the input that an in-place operation overwrites. A separate "
                                                "recvbuff needs none");
     if (!memory) return memory.error();
-    undo_ = std::move(*memory);
+    kept_.push_back(*memory);
+    undo_ = memory->get();
     buffer_ = request.output(span.begin);
     return {};
 }
@@ -80,63 +89,29 @@ void DeviceWork::fill_with_zeros(std::byte *to, std::size_t bytes) {
     }
 }
 
-/// The caller waits for the check, because the operation must fail at all members before any data is sent.
-Status DeviceWork::check_finite(ReduceRequest &request) {
+Result<std::size_t> DeviceWork::first_not_finite(const ReduceRequest &request) {
     const op::Span inputs = request.inputs();
     std::uint64_t first = inputs.count;
-    queue().first_not_finite(reinterpret_cast<std::uint64_t *>(received()), request.spec.type, request.input(inputs.begin),
+    queue().first_not_finite(reinterpret_cast<std::uint64_t *>(sum()), request.spec.type, request.input(inputs.begin),
                              inputs.count);
-    queue().copy(&first, received(), sizeof first);
+    queue().copy(&first, sum(), sizeof first);
     PCCL_TRY(queue().drain());
-    if (first < inputs.count) request.refusal = refusal_of(first);
-    return {};
+    return static_cast<std::size_t>(first);
 }
 
 void DeviceWork::save(std::size_t offset, std::size_t bytes) {
-    queue().copy(undo_.get() + offset, buffer_ + offset, bytes);
+    queue().copy(undo_ + offset, buffer_ + offset, bytes);
     saved_.push_back({offset, bytes});
 }
 
 void DeviceWork::put_back() {
     for (const op::Span &range : saved_)
-        queue().copy(buffer_ + range.begin, undo_.get() + range.begin, range.count);
+        queue().copy(buffer_ + range.begin, undo_ + range.begin, range.count);
     saved_.clear();
 }
 
 void DeviceWork::keep(DeviceQueues::Kept used) {
     kept_.insert(kept_.end(), std::make_move_iterator(used.begin()), std::make_move_iterator(used.end()));
-}
-
-Status DeviceWork::end(ReduceRequest &request, bool committed) {
-    if (!used_) {  // its queue can still wait for the caller's stream
-        undo_ = nullptr;
-        leave();
-        return {};
-    }
-    Status done;
-    if (!committed) put_back();
-    if (!committed || !use_.ordered) {
-        done = queue().drain();
-        undo_ = nullptr;
-        kept_.clear();
-    }
-    if (!committed) request.next_residual = {};  // freed here, because the I/O thread must not wait for the device
-    if (use_.ordered) {
-        queue().release_to(use_.stream);
-        // An audit of the last steps can have failed since the commit.
-        if (const auto sound = queue().passed(input_); done && !sound) done = sound.error();
-    }
-    leave();
-    return done;
-}
-
-/// Returns the queue. Memory that its work may still use goes with it.
-void DeviceWork::leave() {
-    if (!queue_) return;
-    if (undo_) kept_.push_back(std::move(undo_));
-    queues_->give_back(std::move(queue_), std::move(kept_));
-    undo_ = nullptr;
-    kept_.clear();
 }
 
 }  // namespace pccl::peer

@@ -151,8 +151,11 @@ void Engine::start(const OpId &id, ReduceRequest &request) {
     std::vector<PeerId> partners = op.partners();
     buffers_.add(request.buffers());
     stir(op);
-    if (request.device) on_devices_.insert(id);
-    if (request.device) op.steps()->advanced = [this, id](const Status &status) { device_advanced(id, status); };
+    if (request.has_device_steps()) {
+        on_devices_.insert(id);
+        op.steps()->advanced = [this, id](const Status &status) { device_advanced(id, status); };
+    }
+    if (conflict.empty() && !request.device_failure) return device_advanced(id, request.device_failure);
     if (!conflict.empty()) {
         op.reported = true;
         return host_.op_broken(id, failure, described(id, request.spec) + " at " + to_string(self_) + ": " + conflict, false);
@@ -169,7 +172,7 @@ void Engine::start(const OpId &id, ReduceRequest &request) {
         op.use_link(link);
     });
     spins_ = near_ && (op.brief() || !op.spec().exchanges());
-    if (gains_by_workers && links_.worker_choice().workers() > 0 && !op.brief() && !request.device)
+    if (gains_by_workers && links_.worker_choice().workers() > 0 && !op.brief() && !request.has_device_steps())
         op.steps()->work.use(links_.workers(), links_.worker_choice(), [this, &op] { worker_advanced(op); });
     op.begin();
     // A member that needs no chunk from others would not notice that they pass other arguments. Neither would one that has its

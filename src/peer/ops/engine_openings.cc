@@ -65,7 +65,7 @@ void Engine::open(Operation &op, std::vector<PeerId> partners) {
     announce_kept();
     const ReduceRequest &request = op.request();
     const bool is_straight = request.algorithm == op::Algorithm::direct || request.algorithm == op::Algorithm::one_hop;
-    const bool is_quick = near_ && is_straight && request.is_small() && !request.device && !request.sparse;
+    const bool is_quick = near_ && is_straight && request.is_small() && !request.has_device_steps() && !request.sparse;
     // The root sends first, and each other member answers with one write: its Done, and its data if it has some.
     const bool answers_root = is_quick && full_mesh_ && ring_.size() <= protocol::kMostAroundRoot && op.spec().rooted() &&
                               op.spec().root != self_ && partners.size() == 1;
@@ -75,7 +75,8 @@ void Engine::open(Operation &op, std::vector<PeerId> partners) {
         return;
     }
     // In a large group, openings would be a tenth of the bytes of a small average.
-    const bool saves_openings = request.is_small() && !request.device && op.spec().collective == op::Collective::all_reduce &&
+    const bool saves_openings = request.is_small() && !request.has_device_steps() &&
+                                op.spec().collective == op::Collective::all_reduce &&
                                 (requests_links(op) || request.algorithm == op::Algorithm::tree);
     for_each_link(partners, [&](Link &link) {
         const std::uint64_t sent_before = request.tx_bytes;

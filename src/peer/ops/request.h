@@ -8,9 +8,11 @@
 #include <cstddef>
 #include <cstdint>
 #include <memory>
+#include <optional>
 #include <string>
 #include <vector>
 
+#include "base/result.h"
 #include "kernel/copy.h"
 #include "op/streams.h"
 #include "peer/memory/mapped_buffer.h"
@@ -22,7 +24,7 @@
 
 namespace pccl::peer {
 
-class DeviceWork;
+class DeviceCall;
 class SparseInput;
 class SparseOnDevice;
 
@@ -90,7 +92,7 @@ struct ReduceRequest {
         recv = {recvbuff, in_bytes(outputs().count)};
     }
     /// The memory from `element` of the whole buffer on: to read the input, to read the result, to write the result. The host
-    /// does not access it if `device` is set.
+    /// does not access it if has_device_steps().
     const std::byte *input(std::size_t element) const { return send.read(in_bytes(element - inputs().begin)); }
     const std::byte *result(std::size_t element) const { return recv.read(in_bytes(element - outputs().begin)); }
     std::byte *output(std::size_t element) const { return recv.write(in_bytes(element - outputs().begin)); }
@@ -165,12 +167,22 @@ struct ReduceRequest {
         if (original.get()) recv.copy_from(0, original.get() + skipped, in_bytes(outputs().count));
     }
 
-    std::shared_ptr<DeviceWork> device;  ///< null: the buffers are in host memory
+    struct CallersBuffers {
+        ConstBufferView send;
+        BufferView recv;
+    };
+    std::shared_ptr<DeviceCall> device;      ///< null: the caller's buffers are in host memory
+    std::optional<CallersBuffers> mirrored;  ///< It is set if `send` and `recv` are the host's copies of these buffers.
+    Status device_failure;                   ///< The device has failed before the operation was posted.
+    bool has_device_steps() const { return device && !mirrored; }
+    CallersBuffers callers() const { return mirrored.value_or(CallersBuffers{send, recv}); }
 
     bool overlaps_itself() const {
         return !in_place() && send.overlaps(recv) && any_written([this](ConstBufferView memory) { return reads(memory); });
     }
-    BuffersInUse::Buffers buffers() const { return {{send, callers_residual}, {recv, callers_next_residual}}; }
+    BuffersInUse::Buffers buffers() const {
+        return {{callers().send, callers_residual}, {callers().recv, callers_next_residual}};
+    }
     /// True if one request writes memory that the other one reads or writes.
     bool overlaps(const ReduceRequest &o) const { return uses_result_of(o) || o.uses_result_of(*this); }
 
@@ -200,9 +212,9 @@ private:
                    test(ConstBufferView(buffer.read(in_bytes(part.span.begin)), in_bytes(part.span.count)));
         });
     }
-    template <class Test> bool any_written(const Test &test) const { return any_part(recv, receives, test); }
+    template <class Test> bool any_written(const Test &test) const { return any_part(callers().recv, receives, test); }
     bool reads(ConstBufferView memory) const {
-        return any_part(send, sends, [memory](ConstBufferView part) { return part.overlaps(memory); });
+        return any_part(callers().send, sends, [memory](ConstBufferView part) { return part.overlaps(memory); });
     }
     bool uses(ConstBufferView memory) const {
         return reads(memory) || any_written([memory](ConstBufferView part) { return part.overlaps(memory); }) ||

@@ -166,7 +166,9 @@ bool RingOp::begin_next() {
 bool RingOp::produce(Link &link, OutFrame &frame) {
     if (plan_.members() == 1 || link.other() != peer_of(kSuccessor)) return false;
     lanes_ = link.sending_lanes();
-    while (begin_next()) {
+    // Steps that work ahead start several chunks at once, which can share a launch.
+    const bool has_enough = outbox_.size() + beginning_ > steps_->lead(1) / 2 && steps_->lead(1) > 0;
+    while (!has_enough && begin_next()) {
     }
     if (outbox_.empty()) return false;
     Payload &next = outbox_.begin()->second;

@@ -46,6 +46,9 @@ static bool is_on_device(const PeerOptions &options, int number) {
     return options.on_device || peers == "all" || (peers == "half" && number % 2 == 1);
 }
 
+/// Every third peer has too little pinned memory for a copy of whole buffers, so its host adds them chunk by chunk.
+static std::uint64_t pinned_bytes_of(int number) { return number % 3 == 1 ? std::uint64_t{4} << 20U : 0; }
+
 PeerProcess &World::spawn(const PeerOptions &options) {
     const int number = spawned_++;
     peers_.push_back(std::make_unique<PeerProcess>("peer" + std::to_string(number), options.log, is_on_device(options, number)));
@@ -59,7 +62,8 @@ PeerProcess &World::spawn(const PeerOptions &options) {
                                              {"master_limit_ms", options.master_limit_ms},
                                              {"advertise", options.advertise},
                                              {"site", options.site},
-                                             {"tcp", options.tcp}});
+                                             {"tcp", options.tcp},
+                                             {"pinned_bytes", pinned_bytes_of(number)}});
     tools::require("pcclCreateCommunicatorWithConfig in a peer", code(answer));
     return peer;
 }

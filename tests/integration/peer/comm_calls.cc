@@ -28,6 +28,7 @@ Json call_create(Session &session, const Json &request) {
     config.compression = static_cast<pcclCompression_t>(request.value("compression", 0));
     if (request.value("tcp", false)) config.local_links = pcclLocalLinksTcp;
     config.master_limit_ms = request.value("master_limit_ms", 0U);
+    config.pinned_bytes = request.value("pinned_bytes", std::uint64_t{0});
     const std::string certificate = request.value("certificate", ""), key = request.value("key", "");
     const std::string authority = request.value("authority", "");
     if (!certificate.empty()) config.certificate_file = certificate.c_str();
