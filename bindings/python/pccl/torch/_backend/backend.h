@@ -26,6 +26,8 @@ struct Quantization {
 
 struct GroupOptions : c10d::Backend::Options {
     explicit GroupOptions(std::chrono::milliseconds limit = kBackendDefaultTimeout) : c10d::Backend::Options("pccl", limit) {}
+    /// PyTorch copies the options of a group that it splits.
+    virtual c10::intrusive_ptr<c10d::Backend::Options> clone() const { return c10::make_intrusive<GroupOptions>(*this); }
     /// The join string of a running master that serves this process group alone; "": the job's master serves it.
     std::string master;
     std::optional<std::vector<int>> ranks = std::vector<int>();  ///< as in Formation

@@ -85,6 +85,8 @@ PYBIND11_MODULE(PCCL_TORCH_MODULE, module) {
             "quantization", [](const GroupOptions &options) { return options_of(options.quantization); },
             [](GroupOptions &options, const py::object &given) { options.quantization = quantization_of(given); })
         .def("__copy__", [](const GroupOptions &options) { return c10::make_intrusive<GroupOptions>(options); })
+        .def("__deepcopy__",
+             [](const GroupOptions &options, const py::dict &) { return c10::make_intrusive<GroupOptions>(options); })
         .def_readwrite("_ranks", &GroupOptions::ranks)
         .def_readwrite("_reconfigures", &GroupOptions::reconfigures)
         .def_readwrite("master", &GroupOptions::master)
@@ -99,6 +101,9 @@ PYBIND11_MODULE(PCCL_TORCH_MODULE, module) {
         .def("survivors", &Backend::survivors, "The ranks that have not been lost.", without_gil)
         .def_property_readonly("options", &Backend::options)
         .def("membership", &Backend::group)
+        .def(
+            "perform_nocolor_split", [](const Backend &, const py::object &) {}, py::arg("device"),
+            "PyTorch calls this at the ranks outside of a new group. They have no part in its formation.")
         .def("handle", &Backend::handle, "Names this process in pccl.torch.reconfigure().");
     module.def("shut_down_all", &shut_down_all, without_gil);
 }

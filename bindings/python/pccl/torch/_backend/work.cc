@@ -36,6 +36,9 @@ void Operation::use(const std::vector<at::Tensor> &inputs, const std::vector<at:
             spans.emplace_back(tensor);
             if (!stream_ && !tensor.is_cpu())
                 stream_ = c10::impl::VirtualGuardImpl(tensor.device().type()).getStream(tensor.device());
+            // MPS has one stream, so it needs no order.
+            if (!tensor.is_cpu() && !tensor.is_mps() && std::ranges::count(devices_, tensor.device()) == 0)
+                devices_.push_back(tensor.device());
         }
     };
     note(outputs, writes_);
@@ -115,12 +118,22 @@ void Operation::end(std::exception_ptr failure) {
         if (failure)
             future->setError(failure);
         else
-            future->markCompleted(c10::IValue(results));
+            succeed(*future);
     };
     if (order)
         order->retire(*this, std::cref(complete));
     else
         complete();
+}
+
+/// The future lets its callbacks and consumers wait for the current streams. The results are complete, so those streams must not
+/// be the program's, which can hold the rest of a backward pass.
+void Operation::succeed(c10::ivalue::Future &future) const {
+    std::vector<c10::Stream> idle;
+    for (const c10::Device device : devices_)
+        idle.push_back(c10::impl::VirtualGuardImpl(device.type()).getStreamFromGlobalPool(device, true));
+    const c10::MultiStreamGuard on_idle(idle);
+    future.markCompleted(c10::IValue(results));
 }
 
 void Operation::give_up() {
@@ -150,14 +163,14 @@ c10::intrusive_ptr<c10::ivalue::Future> Operation::future() {
     {
         const std::lock_guard lock(mutex_);
         if (future_) return future_;
-        future_ = c10::make_intrusive<c10::ivalue::Future>(c10::ListType::create(c10::TensorType::get()));
+        future_ = c10::make_intrusive<c10::ivalue::Future>(c10::ListType::create(c10::TensorType::get()), devices_);
         over = ended_;
         if (!over) modes_ = std::move(modes);
     }
     if (over && failure_)
         future_->setError(failure_);
     else if (over)
-        future_->markCompleted(c10::IValue(results));
+        succeed(*future_);
     return future_;
 }
 

@@ -79,10 +79,12 @@ private:
     enum class Stage { held, launching, launched, completing, retired };
 
     void end(std::exception_ptr failure);
+    void succeed(c10::ivalue::Future &future) const;
     bool has_callbacks() const;
 
     c10::SmallVector<Span, 2> reads_, writes_;
     std::optional<c10::Stream> stream_;  ///< of the caller; none for host memory
+    std::vector<c10::Device> devices_;   ///< The future names these GPUs, so that PyTorch orders its callbacks and consumers.
     std::exception_ptr launch_failure_;
 
     // The mutex of the Order guards these four.
