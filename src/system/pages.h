@@ -19,6 +19,8 @@ void unmap(std::byte *pages, std::size_t bytes);
 
 /// For pages of map_zeros(): returns their physical memory. They are zeros afterwards.
 void clear_pages(std::byte *pages, std::size_t bytes);
+/// For bytes of map_zeros(): gives them physical memory as a write would, where the system can do that without one.
+void populate_pages(std::byte *first, std::size_t bytes);
 /// For pages of map_zeros(): the system may take them until they are written again. The content is lost.
 void lend_pages(std::byte *pages, std::size_t bytes);
 /// For pages of map_file(): they no longer count as memory of this process.

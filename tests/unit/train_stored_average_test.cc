@@ -138,7 +138,7 @@ TEST(HostStep, OverflowChangesNothing) {
     ASSERT_EQ(s.step(squares), s.gradient.size());
     const std::uint64_t before = s.state.digest();
     EXPECT_EQ(s.step(squares), s.gradient.size() - 1);
-    s.state.forget_survey();
+    s.state.begin_change();
     EXPECT_EQ(s.state.digest(), before);
 }
 

@@ -215,10 +215,7 @@ NB_MODULE(_pccl, module) {
         "gpu_problem",  // "": the GPU with this address can be used
         [](std::uintptr_t address) {
             const auto place = pccl::device::place_of(reinterpret_cast<const void *>(address));
-            if (place.host()) return std::string();
-            if (const pccl::Status usable = pccl::device::usable(place.device); !usable) return usable.what();
-            const std::string fault = pccl::device::kernel_fault(place.device);
-            return fault.empty() ? fault : fault + ". pccl-doctor checks the GPU again";
+            return place.host() ? std::string() : pccl::device::usable(place.device).what();
         },
         nb::call_guard<nb::gil_scoped_release>());
     module.def("version", [] {

@@ -9,6 +9,7 @@
 #include <nanobind/stl/vector.h>
 
 #include "base/resources.h"
+#include "outer_copy.h"
 #include "program.h"
 #include "train/interface/python_calls.h"
 
@@ -463,8 +464,17 @@ void Trainer::load(const std::string &path) {
     in_turn("pcclTrainerLoad", Access::trains, {}, [&] { return pcclTrainerLoad(trainer_, path.c_str()); });
 }
 
-void Trainer::snapshot(const nb::object &room) {
-    with_library("pcclTrainerSaveExact", Access::changes, [&](pccl::train::Trainer &t) { return t.snapshot(room_of(room)); });
+nb::object Trainer::snapshot(const nb::object &room, bool may_leave) {
+    std::unique_ptr<OuterCopy> copy;
+    with_library("pcclTrainerSaveExact", Access::changes, [&](pccl::train::Trainer &t) {
+        pccl::train::SnapshotRest rest;
+        const pccl::Status outcome = t.snapshot(room_of(room), may_leave ? &rest : nullptr);
+        if (rest) copy = std::make_unique<OuterCopy>(std::move(rest));
+        return outcome;
+    });
+    if (!copy) return nb::none();
+    copy->keep(room);
+    return nb::cast(copy.release(), nb::rv_policy::take_ownership);
 }
 
 void Trainer::set_departure_room(const nb::object &room) {
@@ -545,12 +555,13 @@ void bind_trainer(nb::module_ &module) {
         .def("outer_parameters", &Trainer::outer_parameters)
         .def("save", &Trainer::save, nb::arg("path"), nb::arg("exact") = false)
         .def("load", &Trainer::load)
-        .def("snapshot", &Trainer::snapshot)
+        .def("snapshot", &Trainer::snapshot, nb::arg("room"), nb::arg("may_leave") = false)
         .def("set_departure_room", &Trainer::set_departure_room)
         .def("load_snapshot", &Trainer::load_snapshot)
         .def("close", &Trainer::close)
         .def("explain_closing", &Trainer::explain_closing)
         .def_prop_ro("closed", &Trainer::closed);
+    nb::class_<OuterCopy>(module, "OuterCopy").def("wait", &OuterCopy::wait, nb::call_guard<nb::gil_scoped_release>());
     module.def("model_step_of", [](const nb::bytes &counters) {
         return pccl::train::model_step_of(std::as_bytes(std::span(counters.c_str(), counters.size())));
     });

@@ -80,7 +80,8 @@ public:
     void save(const std::string &path, bool exact);
     void load(const std::string &path);
     /// `room` is as pccl::train::SnapshotRoom. It returns a View of bytes, which the caller keeps alive, or None.
-    void snapshot(const nb::object &room);
+    /// With `may_leave`, it returns the OuterCopy that continues in the background, or None if the snapshot is complete.
+    nb::object snapshot(const nb::object &room, bool may_leave);
     void set_departure_room(const nb::object &room);
     /// The dictionaries have Views of bytes.
     void load_snapshot(const nb::dict &dense, const nb::dict &opaque, bool is_resharded);

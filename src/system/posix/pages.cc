@@ -39,6 +39,14 @@ void clear_pages(std::byte *pages, std::size_t bytes) {
 #endif
 }
 
+void populate_pages([[maybe_unused]] std::byte *first, [[maybe_unused]] std::size_t bytes) {
+#ifdef __linux__
+    constexpr int kPopulateWrite = 23;  // The headers of an old system lack MADV_POPULATE_WRITE, and its kernel refuses it.
+    const std::size_t before = reinterpret_cast<std::uintptr_t>(first) % page_bytes();
+    ::madvise(first - before, bytes + before, kPopulateWrite);
+#endif
+}
+
 void lend_pages(std::byte *pages, std::size_t bytes) { ::madvise(pages, bytes, MADV_FREE); }
 void evict_pages(std::byte *pages, std::size_t bytes) { ::madvise(pages, bytes, MADV_DONTNEED); }
 

@@ -39,6 +39,7 @@ void clear_pages(std::byte *pages, std::size_t bytes) {
     evict_pages(pages, bytes);
 }
 
+void populate_pages(std::byte * /*first*/, std::size_t /*bytes*/) {}
 void lend_pages(std::byte *pages, std::size_t bytes) { ::VirtualAlloc(pages, bytes, MEM_RESET, PAGE_READWRITE); }
 void evict_pages(std::byte *pages, std::size_t bytes) { ::VirtualUnlock(pages, bytes); }
 

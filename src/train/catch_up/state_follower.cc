@@ -416,7 +416,7 @@ std::uint64_t StateFollower::store(const CatchUpAnswer &head, std::span<const st
     if (first_written_.empty()) first_written_ = pieces_.name_of(piece);
     if (owner_.safeguard)
         owner_.safeguard->overwrite(is_constant(head.piece) ? piece.region - pieces_.fragments() : Safeguard::kOuter);
-    if (owner_.state && !is_constant(head.piece)) owner_.state->forget_survey();
+    if (owner_.state && !is_constant(head.piece)) owner_.state->begin_change();
     if (!pieces_.write(piece, rest)) stop_ = true;  // the synchronization will report the failure of the device
     return head.mark;
 }

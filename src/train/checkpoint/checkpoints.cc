@@ -78,7 +78,7 @@ Status Checkpoints::drop_parts_of_other_settings(OwnState &own) const {
 
 /// `into` fills a state in host memory, which then becomes the outer state.
 Status Checkpoints::read(const std::function<Status(OuterState &)> &into) {
-    state_.forget_survey();
+    state_.begin_change();
     if (place_.host()) return into(state_);
     OuterState host;
     PCCL_TRY(open_on_host(host));

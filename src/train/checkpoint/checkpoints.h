@@ -38,8 +38,9 @@ public:
     /// Replaces the outer state. `fits` checks the parts of an exact checkpoint.
     Result<Origin> load(const std::string &path, const std::function<bool(const OwnState &)> &fits);
     Result<Origin> load(const Snapshot &from, const std::function<bool(const OwnState &)> &fits);
-    /// Copies the content of a checkpoint, as write() would save it, to the memory that `room` provides.
-    Status copy_to(const SnapshotRoom &room, const OuterState &whole, const Origin &origin, OwnState own) const;
+    /// Copies the content of a checkpoint, as write() would save it, to the memory that `room` provides. With OwnState::reading,
+    /// it leaves the outer parameters and the momentum to the result.
+    Result<SnapshotRest> copy_to(const SnapshotRoom &room, const OuterState &whole, const Origin &origin, OwnState own) const;
     /// Gives the program the parameters of an exact checkpoint.
     Status publish(const OwnState &own) const;
 

@@ -77,7 +77,9 @@ struct DenseOrder {
 
     /// Makes a dense part with `read(piece, out)`.
     template <class Read> Status fill(const SnapshotRoom &room, const std::string &name, bool in_parallel, Read read) const {
-        auto *const out = static_cast<float *>(room(name, count * sizeof(float), true));
+        return fill(static_cast<float *>(room(name, count * sizeof(float), true)), in_parallel, read);
+    }
+    template <class Read> Status fill(float *out, bool in_parallel, Read read) const {
         if (!out) return {};
         std::vector<Status> outcomes(pieces.size());
         const bool is_large = count > kSurveyChunk * kChunksPerThread;
@@ -141,18 +143,27 @@ std::uint64_t model_step_of(std::span<const std::byte> counters) {
     return std::max(run.outer_steps, run.model_steps);
 }
 
-Status Checkpoints::copy_to(const SnapshotRoom &room, const OuterState &whole, const Origin &origin, OwnState own) const {
+Result<SnapshotRest> Checkpoints::copy_to(const SnapshotRoom &room, const OuterState &whole, const Origin &origin,
+                                          OwnState own) const {
     const DenseOrder order(layout_, parameters_);
     Counters counters = whole.counters;
     counters.run.held = Held::nothing;
     const Head head{pack(counters), origin.revision, origin.record.lineage, whole.weighted ? 1U : 0U};
     own.put("counters", &head);
+    std::vector<SnapshotRest> later;
     for (const auto &[name, buffer] : kBuffers) {
         const float *const flat = whole.*buffer;
         if (!flat || traits_of(config_).is_local()) continue;
-        PCCL_TRY(order.fill(room, name, place_.host(), [flat](const Segment &piece, float *out) {
-            return device::copy_now(out, flat + piece.flat, piece.count * sizeof(float));
-        }));
+        auto *const dense = static_cast<float *>(room(name, order.count * sizeof(float), true));
+        const auto copy = [order, flat, dense, in_parallel = place_.host()] {
+            return order.fill(dense, in_parallel, [flat](const Segment &piece, float *out) {
+                return device::copy_now(out, flat + piece.flat, piece.count * sizeof(float));
+            });
+        };
+        if (own.reading && buffer != &OuterState::residual)
+            later.emplace_back(copy);
+        else
+            PCCL_TRY(copy());
     }
     if (own.parameters) {
         PCCL_TRY(order.fill(room, "own", false, [&](const Segment &segment, float *out) {
@@ -173,7 +184,12 @@ Status Checkpoints::copy_to(const SnapshotRoom &room, const OuterState &whole, c
             PCCL_TRY(own.get_buffer(name, out));
         }
     }
-    return {};
+    if (later.empty()) return SnapshotRest();
+    return SnapshotRest([later = std::move(later), reading = std::move(own.reading)]() -> Status {
+        for (const SnapshotRest &copy : later)
+            PCCL_TRY(copy());
+        return {};
+    });
 }
 
 Result<Checkpoints::Origin> Checkpoints::load(const Snapshot &from, const std::function<bool(const OwnState &)> &fits) {

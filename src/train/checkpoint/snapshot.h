@@ -13,10 +13,16 @@
 #include <string>
 #include <vector>
 
+#include "base/result.h"
+
 namespace pccl::train {
 
 /// Returns host memory to which a part of a snapshot is copied, or NULL to skip the part.
 using SnapshotRoom = std::function<void *(const std::string &name, std::size_t bytes, bool is_dense)>;
+
+/// Copies the parts that a snapshot has left for later, on any thread. The trainer's next outer step waits until this function is
+/// destroyed. It is empty if the snapshot is complete.
+using SnapshotRest = std::function<Status()>;
 
 /// The parts of a checkpoint that the caller has in memory, by name.
 struct Snapshot {

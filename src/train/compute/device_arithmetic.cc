@@ -71,7 +71,7 @@ public:
                        .by = momentum,
                        .count = count});
     }
-    std::size_t first_not_finite(const float *x, std::size_t count) override { return first_not_finite_of(x, nullptr, count); }
+    std::size_t first_not_finite(const float *x, std::size_t count) override;
     double squares(const float *x, std::size_t count) override;
     void gather(const float *x, std::span<const op::Span> spans, std::span<float> out) override;
     float value(const float *x) override;
@@ -96,7 +96,6 @@ private:
             queue_->outer(call);
         }
     }
-    std::size_t first_not_finite_of(const float *x, const float *y, std::size_t count);
     std::uint64_t *results(std::size_t count);
     bool make_trial();
 
@@ -123,14 +122,11 @@ std::uint64_t *DeviceArithmetic::results(std::size_t count) {
     return reinterpret_cast<std::uint64_t *>(results_.get());
 }
 
-/// The first element that is not finite in `x` or in `y`, which may be null.
-std::size_t DeviceArithmetic::first_not_finite_of(const float *x, const float *y, std::size_t count) {
-    std::uint64_t *const found = results(2);
+std::size_t DeviceArithmetic::first_not_finite(const float *x, std::size_t count) {
+    std::uint64_t *const found = results(1);
     if (!found) return count;
     queue_->first_not_finite(found, op::Type::f32, x, count);
-    if (y) queue_->first_not_finite(found + 1, op::Type::f32, y, count);
-    if (!wait_for_own_work()) return count;
-    return y ? std::min(found[0], found[1]) : found[0];
+    return wait_for_own_work() ? *found : count;
 }
 
 std::size_t DeviceArithmetic::first_not_finite(const Fragment &fragment) {
@@ -206,7 +202,12 @@ std::size_t DeviceArithmetic::step(const OuterRule &rule, float *p, float *v, co
         .op = kSteps[rule.config().outer_optimizer], .rate = factors.rate, .by = factors.momentum, .push = rule.push_of(factors)};
     auto *const trial_p = reinterpret_cast<float *>(trial_.get());
     float *const trial_v = v ? trial_p + kTrial : nullptr;
-    for (std::size_t i = 0; i < count; i += kTrial) {
+    // Each wait can take as long as a kernel of the program, so there is one for all pieces.
+    const std::size_t pieces = (count + kTrial - 1) / kTrial;
+    std::uint64_t *const found = results(2 * pieces);
+    if (!found) return count;
+    for (std::size_t piece = 0; piece < pieces; ++piece) {
+        const std::size_t i = piece * kTrial;
         call.count = std::min(kTrial, count - i);
         copy(p + i, trial_p, call.count);
         if (v) copy(v + i, trial_v, call.count);
@@ -214,8 +215,13 @@ std::size_t DeviceArithmetic::step(const OuterRule &rule, float *p, float *v, co
         call.momentum = trial_v;
         call.gradient = g + i;
         queue_->outer(call);
-        const std::size_t first = first_not_finite_of(trial_p, trial_v, call.count);
-        if (first != call.count) return i + first;
+        queue_->first_not_finite(found + piece, op::Type::f32, trial_p, call.count);
+        if (v) queue_->first_not_finite(found + pieces + piece, op::Type::f32, trial_v, call.count);
+    }
+    if (!wait_for_own_work()) return count;
+    for (std::size_t piece = 0; piece < pieces; ++piece) {
+        const std::size_t first = v ? std::min(found[piece], found[pieces + piece]) : found[piece];
+        if (first != std::min(kTrial, count - piece * kTrial)) return piece * kTrial + first;
     }
     call.count = count;
     call.state = p;

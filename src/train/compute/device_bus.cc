@@ -15,17 +15,20 @@ namespace {
 
 /// Copies to a device that may wait in the queue while the host makes further pieces.
 constexpr std::size_t kStoresInFlight = 4;
-constexpr std::size_t kFewestPinned = 8, kMostPinned = 32;  ///< the outer step has up to eight threads
+/// The outer step has up to eight threads, and each fills a slot while its last one crosses the bus.
+constexpr std::size_t kFewestPinned = 16, kMostPinned = 32;
 constexpr std::size_t kSlotBytes = DeviceBus::kPiece * sizeof(float);
 constexpr std::chrono::microseconds kBetweenLooks{20};
 
 }  // namespace
 
 Status DeviceBus::begin(std::size_t members) {
-    if (const std::lock_guard lock(mutex_); status_ && !queue_) {
-        auto queue = device::make_queue(std::ranges::find(parameters_, false, [](auto &p) { return p.place.host(); })->place);
-        if (!queue) return queue.error();
-        queue_ = std::move(*queue);
+    if (const std::lock_guard lock(mutex_); status_ && !copies_) {
+        auto made = device::CopyQueue::make(std::ranges::find(parameters_, false, [](auto &p) { return p.place.host(); })->place);
+        if (!made) return made.error();
+        for (const Parameter &parameter : parameters_)
+            PCCL_TRY((*made)->open(parameter.place));
+        copies_ = std::move(*made);
     }
     // Pinning can take long, so it happens here and not on the I/O thread. An average reads ahead in each member's block.
     const std::size_t wanted = std::clamp(kStoresInFlight + members, kFewestPinned, kMostPinned);
@@ -34,7 +37,7 @@ Status DeviceBus::begin(std::size_t members) {
         if (!memory) break;
         free_.push_front({std::move(*memory)});
     }
-    if (const std::lock_guard lock(mutex_); status_ && stream_ != nullptr) queue_->wait_for(stream_);
+    if (const std::lock_guard lock(mutex_); status_ && stream_ != nullptr) copies_->queue().wait_for(stream_);
     return drain();
 }
 
@@ -53,11 +56,17 @@ DeviceBus::Copy DeviceBus::take_slot() {
     return await(oldest.end) ? oldest : Copy{};
 }
 
-/// The queue has passed the mark, or has failed, when this returns.
+/// The caller holds the mutex.
+void DeviceBus::note(Status outcome) {
+    if (!outcome && status_) status_ = std::move(outcome);
+}
+
+/// The queue has passed the mark, or has failed, when this returns. A piece crosses the bus in less time than the shortest sleep.
 bool DeviceBus::await(device::Mark mark) {
-    for (;; std::this_thread::sleep_for(kBetweenLooks)) {
+    constexpr int kLooksAwake = 32;
+    for (int look = 0;; ++look < kLooksAwake ? std::this_thread::yield() : std::this_thread::sleep_for(kBetweenLooks)) {
         const std::lock_guard lock(mutex_);
-        const auto passed = queue_->passed(mark);
+        const auto passed = copies_->queue().passed(mark);
         if (!passed && status_) status_ = passed.error();
         if (!passed || *passed) return static_cast<bool>(status_);
     }
@@ -70,9 +79,9 @@ DeviceBus::Copy DeviceBus::fetch(const Fragment &fragment, std::size_t flat, std
     for_each_segment(fragment, flat, count, [&](const Segment &part) {
         const Parameter &p = parameters_[part.parameter];
         std::byte *const staged = copy.slot.get() + (part.flat - flat) * sizeof(float);
-        if (!p.place.host()) queue_->copy(staged, p.at(part.first), part.count * parameter_bytes(p.type));
+        if (!p.place.host()) note(copies_->copy(staged, p.at(part.first), part.count * parameter_bytes(p.type), p.place));
     });
-    copy.end = queue_->mark();
+    copy.end = copies_->queue().mark();
     return copy;
 }
 
@@ -110,16 +119,16 @@ void DeviceBus::store(const Fragment &fragment, std::size_t flat, std::size_t co
     std::unique_lock lock(mutex_);
     for_each_segment(fragment, flat, count, [&](const Segment &part) {
         const Parameter &p = parameters_[part.parameter];
-        if (!p.place.host()) queue_->copy(p.at(part.first), staged(part), part.count * parameter_bytes(p.type));
+        if (!p.place.host()) note(copies_->copy(p.at(part.first), staged(part), part.count * parameter_bytes(p.type), p.place));
     });
-    copy.end = queue_->mark();
+    copy.end = copies_->queue().mark();
     lock.unlock();
     drop(std::move(copy));
 }
 
 Status DeviceBus::drain() {
     const std::lock_guard lock(mutex_);
-    if (Status done = queue_ ? queue_->drain() : Status{}; !done && status_) status_ = std::move(done);
+    if (copies_) note(copies_->queue().drain());
     return status_;
 }
 

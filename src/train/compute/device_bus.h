@@ -10,7 +10,7 @@
 #include <vector>
 
 #include "base/result.h"
-#include "device/device.h"
+#include "device/copy.h"
 #include "train/state/layout.h"
 
 namespace pccl::train {
@@ -52,12 +52,13 @@ public:
 private:
     Copy take_slot();
     bool await(device::Mark mark);
+    void note(Status outcome);
 
     const std::vector<Parameter> &parameters_;
     void *const stream_;
     /// Guards the fields below.
     std::mutex mutex_;
-    std::unique_ptr<device::Queue> queue_;
+    std::unique_ptr<device::CopyQueue> copies_;
     /// The unused staging buffers. Each can be reused once its last copy has ended.
     std::deque<Copy> free_;
     /// The number of pinned staging buffers, including those in use.

@@ -112,11 +112,12 @@ void Staging::divide(const Fragment &fragment) {
 
 Status Staging::open() {
     const device::Place place = gpu();
-    if (passes_ && opened_ == place) return {};
+    if (place.host() || (passes_ && opened_ == place)) return {};
     auto queue = device::make_queue(place);
     if (!queue) return queue.error();
     auto values = make_arithmetic(state_, parts_, nullptr);
     if (!values) return values.error();
+    if (ParameterAccess *const access = (*values)->access(); access && !access->open(place)) return access->status();
     passes_ = std::move(*queue);
     values_ = std::move(*values);
     opened_ = place;
@@ -163,7 +164,7 @@ Status Staging::correct(void *stream) {
 
 void Staging::call_after(void *stream, std::function<void()> then) {
     if (!passes_) return;
-    passes_->wait_for(stream);
+    passes_->follow(stream);
     passes_->call(std::move(then));
 }
 

@@ -22,6 +22,8 @@ public:
     Staging(const std::vector<Parameter> &parameters, device::Place state, std::size_t parts = 1)
         : parameters_(parameters), state_(state), parts_of_model_(parts) {}
 
+    /// Makes the queues and pins the memory that the first pass would wait for. It does nothing without parameters on a GPU.
+    Status open();
     /// Returns the size of a buffer that holds any fragment's parameters on the GPU, up to that limit.
     std::size_t wanted_bytes(const Layout &layout) const;
     /// Makes later passes use this memory, which must outlive this object. From then on, this object allocates none.
@@ -54,7 +56,6 @@ public:
 private:
     device::Place gpu() const;
     void divide(const Fragment &fragment);
-    Status open();
     Status make_pass(void *stream, const std::function<void(const Parameter &buffer, void *parameters)> &queue_part);
 
     const std::vector<Parameter> &parameters_;

@@ -25,8 +25,21 @@ Status Model::open(std::size_t frozen) {
     arithmetic_ = std::move(*arithmetic);
     PCCL_TRY(allocate(parameters_, parameters_.size() + frozen, layout_, state_));
     index_parameters();
+    if (place_.host() && !are_on_host(parameters_)) touch_ahead();
     take_parameters();
     return arithmetic_->wait();
+}
+
+/// A first write to a page takes several times as long as a later one, and a GPU would wait for that in the first syncs. An
+/// average that is streamed and packed writes only a part of its buffer.
+void Model::touch_ahead() {
+    const MethodTraits &method = traits_of(config_);
+    const bool is_packed = config_.quantization.algorithm != pcclQuantNone || method.is_sparse();
+    std::vector<std::span<float>> buffers;
+    if (state_.average && (!is_packed || method.schedule == Schedule::adaptive))
+        buffers.emplace_back(state_.average, state_.average_size);
+    if (state_.momentum) buffers.emplace_back(state_.momentum, state_.size);
+    state_.touch_in_background(std::move(buffers));
 }
 
 /// Makes an outer state of zeros. If frozen parameters leave too few tensors for the fragments, the tensors are cut.
@@ -66,7 +79,7 @@ Status Model::check_place(const Parameter &parameter) const {
 }
 
 void Model::take_parameters() {
-    state_.forget_survey();
+    state_.begin_change();
     for (const Fragment &fragment : layout_.fragments)
         arithmetic_->load(fragment, state_.parameters);
 }
@@ -114,6 +127,7 @@ Status Model::grow(std::vector<Parameter> parameters, std::span<const std::size_
     Layout layout;
     PCCL_TRY(allocate(parameters, catalogue, layout, before));
     growth = Growth::between(segments_, layout, former);
+    state_.readers.await();
     std::swap(before, state_);
     parameters_ = std::move(parameters);
     layout_.fragments.resize(layout.fragments.size());  // only a model of fewer than four elements has another number

@@ -86,6 +86,7 @@ public:
 
 private:
     Status allocate(const std::vector<Parameter> &parameters, std::size_t catalogue, Layout &layout, OuterState &state) const;
+    void touch_ahead();
     void index_parameters();
 
     const pcclTrainerConfig_t &config_;

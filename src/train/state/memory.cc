@@ -1,6 +1,7 @@
 // See train/state/memory.h.
 #include "train/state/memory.h"
 
+#include <algorithm>
 #include <cerrno>
 #include <cstdint>
 #include <cstdlib>
@@ -8,6 +9,7 @@
 #include <utility>
 
 #include "base/arguments.h"
+#include "base/threads.h"
 #include "device/allocation.h"
 #include "system/files.h"
 #include "system/pages.h"
@@ -33,10 +35,17 @@ void unlink_if_mapped(const std::string &path) {
 }  // namespace
 
 Memory::~Memory() {
+    if (toucher_ && is_lost()) {
+        static_cast<void>(toucher_.release());  // NOLINT(*-unused-return-value): only the parent has its thread
+    } else if (toucher_) {
+        toucher_->must_stop = true;
+        toucher_->thread.join();
+    }
     if (mapped_bytes_ != 0 && !is_lost()) sys::unmap(data_, mapped_bytes_);
 }
 
 Memory &Memory::operator=(Memory &&other) noexcept {
+    std::swap(toucher_, other.toucher_);
     std::swap(data_, other.data_);
     std::swap(on_device_, other.on_device_);
     std::swap(file_, other.file_);
@@ -65,6 +74,21 @@ void Memory::release(float *first, std::size_t count) {
     const auto offset = static_cast<std::size_t>(reinterpret_cast<std::byte *>(first) - data_);
     const std::size_t begin = (offset + page - 1) / page * page, end = (offset + count * sizeof(float)) / page * page;
     if (anonymous_ && begin < end) sys::clear_pages(data_ + begin, end - begin);
+}
+
+void Memory::touch_in_background(std::vector<std::span<float>> buffers) {
+    static constexpr std::size_t kPiece = std::size_t{16} << 20U;
+    std::erase_if(buffers, [](std::span<float> buffer) { return buffer.size_bytes() < kPiece; });
+    if (!anonymous_ || buffers.empty()) return;
+    auto toucher = std::make_unique<Toucher>();
+    toucher->thread = start_without_signals([&must_stop = toucher->must_stop, buffers = std::move(buffers)] {
+        for (const std::span<float> buffer : buffers) {
+            const std::span<std::byte> bytes = std::as_writable_bytes(buffer);
+            for (std::size_t at = 0; at < bytes.size() && !must_stop; at += kPiece)
+                sys::populate_pages(&bytes[at], std::min(kPiece, bytes.size() - at));
+        }
+    });
+    toucher_ = std::move(toucher);
 }
 
 Status Memory::allocate_on(device::Place device, std::size_t bytes) {

@@ -2,9 +2,13 @@
 // memory. Aligned to 64 bytes. Zeroed, except on a device. Allocated pages take no memory until they are written.
 #pragma once
 
+#include <atomic>
 #include <cstddef>
 #include <memory>
+#include <span>
 #include <string>
+#include <thread>
+#include <vector>
 
 #include "base/result.h"
 #include "device/device.h"
@@ -33,10 +37,19 @@ public:
     float *take(std::size_t count);
     /// Gives the whole pages of these floats back to the system, if this object has allocated them in host memory.
     void release(float *first, std::size_t count);
+    /// Lets a thread give these floats their physical pages, if this object has allocated them in host memory. Their content does
+    /// not change, and they can be used meanwhile. Call it at most once.
+    void touch_in_background(std::vector<std::span<float>> buffers);
     /// True in the child of a fork, which does not inherit allocated host memory.
     bool is_lost() const;
 
 private:
+    struct Toucher {
+        std::atomic<bool> must_stop = false;
+        std::thread thread;
+    };
+
+    std::unique_ptr<Toucher> toucher_;
     std::byte *data_ = nullptr;
     device::Memory on_device_;  ///< holds `data_` if it is on a device
     FileFd file_;               ///< holds the lock of a mapped file

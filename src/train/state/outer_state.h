@@ -19,6 +19,7 @@
 #include "train/state/layout.h"
 #include "train/state/memory.h"
 #include "train/state/own_state.h"
+#include "train/state/readers.h"
 
 namespace pccl::train {
 
@@ -63,14 +64,19 @@ public:
 
     /// Makes the survey valid, if one is kept.
     void take_survey() const;
-    /// Must follow each change of the parameters or the momentum, except an outer step.
-    void forget_survey() const { survey = {}; }
+    /// Must precede each change of the parameters or the momentum, except an outer step. It drops the survey.
+    void begin_change() const {
+        readers.await();
+        survey = {};
+    }
     /// Updates the checksums of one chunk in the survey.
     void hash_chunk(std::size_t chunk) const;
     /// The position of a fragment in `pseudo_gradient` and in `average`.
     std::size_t place_of(const Fragment &fragment) const { return one_fragment ? 0 : fragment.first; }
     /// The content of a buffer of `size` floats is no longer needed. It takes no memory until it is written again.
     void release(float *buffer) { memory_.release(buffer, size); }
+    /// See Memory::touch_in_background().
+    void touch_in_background(std::vector<std::span<float>> buffers) { memory_.touch_in_background(std::move(buffers)); }
     bool is_lost() const { return memory_.is_lost(); }
 
     float *parameters = nullptr;
@@ -95,6 +101,10 @@ public:
 
 private:
     Memory memory_;
+
+public:
+    /// It comes after the memory, because its destructor waits.
+    mutable Readers readers;
 };
 
 /// The digest of a state. The checksums are the XXH3-64 of each MiB of the buffer; a device computes them in parallel.

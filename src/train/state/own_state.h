@@ -37,6 +37,10 @@ struct OwnState {
     /// Reads the program's parameter values for a segment of at most kPieceBytes. It is empty if the checkpoint is not exact.
     std::function<Status(const Segment &, float *out)> parameters;
     std::map<std::string, Part> parts;
+    /// The caller would like to copy the outer parameters and the momentum while the training continues.
+    bool wants_reading = false;
+    /// If the method grants that wish, those two buffers do not change while this exists (readers.h).
+    std::shared_ptr<void> reading;
 
     bool has(const std::string &name) const { return parts.contains(name); }
     /// Returns whether the part has this size or does not exist.

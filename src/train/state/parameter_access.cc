@@ -67,12 +67,11 @@ bool ParameterAccess::visit_moved(std::span<const Segment> segments, Access how,
     return static_cast<bool>(status_);
 }
 
-/// Makes the slots. One queue serves all devices, because copies may be between any two places.
-bool ParameterAccess::open(int device) {
+bool ParameterAccess::open(device::Place place) {
     for (Slot &slot : slots_) {
         if (!status_) return false;
-        if (slot.queue) continue;
-        auto queue = device::make_queue({device});
+        if (slot.copies) continue;
+        auto queue = device::CopyQueue::make(place);
         if (!queue) {
             status_ = queue.error();
             return false;
@@ -82,14 +81,21 @@ bool ParameterAccess::open(int device) {
             status_ = memory.error();
             return false;
         }
-        slot.queue = std::move(*queue);
+        slot.copies = std::move(*queue);
         slot.memory = std::move(*memory);
     }
     return static_cast<bool>(status_);
 }
 
+void ParameterAccess::copy(Slot &slot, const Run &run, bool to_parameter) {
+    void *const there = run.parameter->at(run.first);
+    void *const here = slot.memory.get() + run.offset;
+    Status queued = slot.copies->copy(to_parameter ? there : here, to_parameter ? here : there, run.bytes, run.parameter->place);
+    if (!queued && status_) status_ = std::move(queued);
+}
+
 bool ParameterAccess::drain(Slot &slot) {
-    if (Status done = slot.queue->drain(); !done && status_) status_ = std::move(done);
+    if (Status done = slot.copies->queue().drain(); !done && status_) status_ = std::move(done);
     return static_cast<bool>(status_);
 }
 
@@ -118,15 +124,15 @@ std::vector<ParameterAccess::Batch> ParameterAccess::batches_of(std::span<const 
 bool ParameterAccess::visit_staged(std::span<const Segment> segments, Access how, const BatchVisitor &visitor) {
     const auto first =
         std::ranges::find_if(segments, [&](const Segment &segment) { return !parameters_[segment.parameter].place.host(); });
-    if (!open(parameters_[first->parameter].place.device)) return false;
+    if (!open(parameters_[first->parameter].place)) return false;
     const std::vector<Batch> batches = batches_of(segments, kSlotBytes);
     for (Slot &slot : slots_)
-        if (stream_) slot.queue->wait_for(stream_);
+        if (stream_) slot.copies->queue().wait_for(stream_);
     const auto fetch = [&](std::size_t i) {
         if (how == Access::write || i == batches.size()) return;
         Slot &slot = slots_[i % slots_.size()];
         for (const Run &run : batches[i])
-            slot.queue->copy(slot.memory.get() + run.offset, run.parameter->at(run.first), run.bytes);
+            copy(slot, run, false);
     };
     fetch(0);
     bool more = true;
@@ -136,8 +142,7 @@ bool ParameterAccess::visit_staged(std::span<const Segment> segments, Access how
         if (!drain(slot)) break;
         more = visitor(ranges_in(slot.memory.get(), batches[i]));
         for (const Run &run : batches[i]) {
-            if (more && how != Access::read)
-                slot.queue->copy(run.parameter->at(run.first), slot.memory.get() + run.offset, run.bytes);
+            if (more && how != Access::read) copy(slot, run, true);
         }
     }
     for (Slot &slot : slots_)

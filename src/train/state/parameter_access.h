@@ -13,7 +13,7 @@
 #include <vector>
 
 #include "base/result.h"
-#include "device/device.h"
+#include "device/copy.h"
 #include "train/state/layout.h"
 
 namespace pccl::train {
@@ -61,6 +61,9 @@ public:
     /// Returns the first such element of the fragment, or the fragment's count.
     std::size_t visit_in_parallel(const Fragment &fragment, Access how, const std::function<std::size_t(const Range &)> &body);
 
+    /// Makes the slots, which the first visit of a parameter on that device does otherwise. False: see status().
+    bool open(device::Place place);
+
     /// Later visits wait for this stream.
     void use_stream(void *stream) { stream_ = stream; }
 
@@ -72,12 +75,12 @@ private:
 
     struct Slot {
         device::Memory memory;
-        std::unique_ptr<device::Queue> queue;
+        std::unique_ptr<device::CopyQueue> copies;
     };
     using Run = SlotRun;
     using Batch = std::vector<Run>;
 
-    bool open(int device);
+    void copy(Slot &slot, const Run &run, bool to_parameter);
     bool drain(Slot &slot);
     std::vector<Batch> batches_of(std::span<const Segment> segments, std::size_t slot_bytes) const;
     bool visit_direct(std::span<const Segment> segments, Access how, const BatchVisitor &visitor);

@@ -161,7 +161,7 @@ Result<bool> Safeguard::restore(const std::function<Status()> &rebuild) {
         undone = true;
     }
     if (!outer_written_) return undone;
-    state_->forget_survey();
+    state_->begin_change();
     if (!has_copy(kOuter)) {
         lock.unlock();  // it logs, and a program's receiver may ask for the state
         if (const Status rebuilt = rebuild(); !rebuilt) return rebuilt.error();

@@ -128,10 +128,10 @@ template <class Source> Status Checkpointer::load_from(const Source &source) {
 Status Checkpointer::load(const std::string &path) { return load_from(path); }
 Status Checkpointer::load(const Snapshot &from) { return load_from(from); }
 
-Status Checkpointer::snapshot(const SnapshotRoom &room) {
+Status Checkpointer::snapshot(const SnapshotRoom &room, SnapshotRest *rest) {
     std::optional<Busy> busy;
     if (life_.phase() == Phase::training) busy.emplace(interrupts_);
-    return copy_to(room, !traits_.is_local() && life_.reached() != Phase::finished && life_.reached() != Phase::departed);
+    return copy_to(room, !traits_.is_local() && life_.reached() != Phase::finished && life_.reached() != Phase::departed, rest);
 }
 
 /// The empty part "whole" tells the caller that the snapshot has succeeded.
@@ -139,8 +139,9 @@ void Checkpointer::snapshot_before_departure() {
     if (departure_room_ && copy_to(departure_room_, true)) departure_room_("whole", 0, false);
 }
 
-Status Checkpointer::copy_to(const SnapshotRoom &room, bool is_exact) {
+Status Checkpointer::copy_to(const SnapshotRoom &room, bool is_exact, SnapshotRest *rest) {
     OwnState own;
+    own.wants_reading = rest && life_.trains() && !safeguard_.is_mixed();
     PCCL_TRY(model_.arithmetic().wait());
     if (!life_.has_joined()) {  // the state as it was loaded
         if (checkpoints_.exact()) own = *checkpoints_.exact();
@@ -149,8 +150,11 @@ Status Checkpointer::copy_to(const SnapshotRoom &room, bool is_exact) {
         PCCL_TRY(complete_own(own));
     }
     epochs_.keep_account(own);
-    return safeguard_.read(model_.state(), [&](const OuterState &whole) {
-        return checkpoints_.copy_to(room, whole, {run_.revision(), run_.record()}, own);
+    return safeguard_.read(model_.state(), [&](const OuterState &whole) -> Status {
+        auto left = checkpoints_.copy_to(room, whole, {run_.revision(), run_.record()}, own);
+        if (!left) return left.error();
+        if (rest) *rest = std::move(*left);
+        return {};
     });
 }
 

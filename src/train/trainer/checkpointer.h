@@ -43,7 +43,8 @@ public:
     Status load(const std::string &path);
     Status load(const Snapshot &from);
     /// Copies an exact checkpoint to memory, or an ordinary one after the end of training.
-    Status snapshot(const SnapshotRoom &room);
+    /// With `rest`, it can leave the large parts to that function.
+    Status snapshot(const SnapshotRoom &room, SnapshotRest *rest);
     /// Copies the outer values of one parameter to `out`.
     Status outer_parameters(std::size_t index, float *out) const;
 
@@ -63,7 +64,7 @@ private:
     Status write(const std::string &path, const OwnState *own) const;
     template <class Source> Status load_from(const Source &source);
     Status complete_own(OwnState &own) const;
-    Status copy_to(const SnapshotRoom &room, bool is_exact);
+    Status copy_to(const SnapshotRoom &room, bool is_exact, SnapshotRest *rest = nullptr);
 
     const pcclTrainerConfig_t &config_;
     const MethodTraits &traits_ = traits_of(config_);

@@ -76,6 +76,7 @@ Status SharedState::guard_state() {
         tensors.push_back({shared.name, shared.data, api::bytes_of(shared), shared.allow_content_inequality});
     }
     safeguard_.end();  // after an exception in the last join, or after parameters have thawed
+    model_.state().readers.await();
     safeguard_.begin(model_.state(), std::move(tensors), collectives_.large_state_bytes(),
                      [this] { return !life_.has_joined() && (!checkpoints_.is_loaded() || checkpoints_.can_reload()); });
     return {};

@@ -117,7 +117,7 @@ public:
     Status save_exact(const std::string &path) { return checkpointer_.save_exact(path); }
     Status load(const std::string &path) { return checkpointer_.load(path); }
     Status load(const Snapshot &from) { return checkpointer_.load(from); }
-    Status snapshot(const SnapshotRoom &room) { return checkpointer_.snapshot(room); }
+    Status snapshot(const SnapshotRoom &room, SnapshotRest *rest = nullptr) { return checkpointer_.snapshot(room, rest); }
     /// A departure discards the inner steps that no average has. It first makes a snapshot with them in this room.
     void set_departure_room(SnapshotRoom room) { checkpointer_.set_departure_room(std::move(room)); }
     Status outer_parameters(std::size_t index, float *out) const { return checkpointer_.outer_parameters(index, out); }

@@ -14,7 +14,7 @@ import pytest
 from device_training import HostArray, settings_of
 from device_training import train as train_large
 from pccl import DataType, QuantizationAlgorithm, QuantizationOptions, SharedState, TensorInfo, _pccl
-from pccl._enums import Method
+from pccl._enums import Method, OuterOptimizer
 from pccl._tensors import view
 from world import all_at_once, finish, program, script, world
 
@@ -31,9 +31,10 @@ LEGACY, PER_THREAD = 1, 2
 
 
 class Array:
-    def __init__(self, count=1000, value=1, allocate="cudaMalloc", **interface):
+    def __init__(self, count=1000, value=1, allocate="cudaMalloc", device=1, **interface):
         self.count, self.address = count, Pointer()
-        assert CUDA.cudaSetDevice(1) == 0 and getattr(CUDA, allocate)(ctypes.byref(self.address), Size(4 * count), 1) == 0
+        assert CUDA.cudaSetDevice(device) == 0
+        assert getattr(CUDA, allocate)(ctypes.byref(self.address), Size(4 * count), 1) == 0
         self.write(np.full(count, value, np.float32))
         self.__cuda_array_interface__ = {"shape": (count,), "typestr": "<f4", "data": (self.address.value, False), "version": 3}
         self.__cuda_array_interface__.update(interface)
@@ -196,10 +197,75 @@ def test_memory_goes_back_with_the_last_communicator(master):
     arrays, held = [Array(500_000), Array(500_000)], CUDA.emulator_count(b"device bytes")
     with world(master, 2) as members:
         for _ in range(3):
-            add(members, arrays, reduce_on="host")
+            add(members, arrays, reduce_on="device")
         assert CUDA.emulator_count(b"device bytes") > held + 2_000_000
     CUDA.cudaFree(Array(1).address)  # waits for all streams
     assert CUDA.emulator_count(b"device bytes") < held + 1000
+
+
+def test_little_memory_is_kept_between_calls(pair):
+    """Only the first member makes the calls, and aborts them, because the emulator would take minutes for their kernels."""
+    add(pair, [Array(), Array()])
+    arrays = [Array(5_000_000) for _ in range(8)]
+    stream = MEMORY.pccl_sim_stream_create()
+    held = CUDA.emulator_count(b"device bytes")
+    for _ in range(2):
+        how = {"op": "SUM", "reduce_on": "device", "stream": stream}
+        handles = [pair[0].all_reduce_async(array, array, tag=tag, **how) for tag, array in enumerate(arrays)]
+        assert CUDA.emulator_count(b"device bytes") > held + 160e6
+        pair[0].abort()
+        assert not any(handle.wait()[0] for handle in handles)
+    CUDA.cudaFree(Array(1).address)  # waits for all streams
+    assert CUDA.emulator_count(b"device bytes") <= held + (64 << 20) + 1000
+
+
+def test_buckets_behind_a_late_stream_make_no_stream_wait_and_no_launch(pair):
+    stream = MEMORY.pccl_sim_stream_create()
+    buckets = [Array(100_000, 0, stream=stream) for _ in range(8)]
+    others = [np.ones(100_000, np.float32) for _ in buckets]
+    add(pair, [Array(), Array()])  # The first use checks the GPU.
+    kinds = (b"stream wait", b"launch", b"copy", b"device bytes")
+    for bucket in buckets:
+        bucket.write_late(stream, 5)
+    before = np.array([CUDA.emulator_count(kind) for kind in kinds])
+    handles = [
+        member.all_reduce_async(array, array, op="SUM", tag=tag)
+        for member, arrays in zip(pair, (buckets, others), strict=True)
+        for tag, array in enumerate(arrays)
+    ]
+    for handle in handles:
+        handle.wait()
+    waits, launches, copies, memory = [CUDA.emulator_count(kind) for kind in kinds] - before
+    assert (waits, launches, copies) == (0, 0, 2 * len(buckets)) and memory < 1000
+    assert all((bucket.read() == 6).all() for bucket in buckets)
+
+
+@pytest.mark.parametrize("is_large", [False, True], ids=["in slots", "streamed"])
+def test_model_on_two_gpus_is_copied_on_the_streams_of_both(master, is_large):
+    source = f"""
+        import sys; sys.path[:0] = {[str(pathlib.Path(__file__).parent), str(pathlib.Path(__file__).parents[1] / "helpers")]!r}
+        import os, test_cuda
+        os.environ["EMULATOR_UNUSED_DEVICE"] = "-1"
+        test_cuda.trains_on_two_gpus(sys.argv[1], int(sys.argv[2]))
+    """
+    finish(script(source, master, 9_000_000 if is_large else 1000))
+
+
+def trains_on_two_gpus(master, count):
+    def train(steps):
+        arrays = [Array(count, 0, device=device) for device in (1, 0, 1)]
+        named = [(f"w{number}", view(array, "w", writable=True)) for number, array in enumerate(arrays)]
+        settings = {"sync_every": 1, "min_peers": 2, "outer_learning_rate": 1.0, "outer_optimizer": int(OuterOptimizer.SGD)}
+        with contextlib.closing(pccl.Communicator(master)) as member:
+            with contextlib.closing(_pccl.Trainer(member._communicator, Method.DILOCO, named, settings)) as trainer:
+                trainer.join(60)
+                for array in arrays:
+                    array.write(np.full(count, steps, np.float32))
+                trainer.step(60)
+                assert all((array.read() == 2).all() for array in arrays)
+                trainer.finish(60)
+
+    all_at_once(partial(train, 1), partial(train, 3))
 
 
 def test_graph_is_captured_beside_an_operation_and_holds_none(pair):

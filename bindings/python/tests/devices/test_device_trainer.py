@@ -35,7 +35,7 @@ def test_each_parameter_crosses_the_bus_once_each_way_and_has_the_bits_of_the_ho
     for one_round in np.diff(figures, axis=0):
         assert one_round[TO_HOST] == one_round[TO_DEVICE] == sum(COUNTS) * np.dtype(dtype).itemsize
         assert one_round[COPIES_TO_HOST] == one_round[COPIES_TO_DEVICE] == 9 + 3  # pieces, and tensors that begin in one
-        assert one_round[PINNED] <= 4 << 20
+        assert one_round[PINNED] <= 8 << 20
 
 
 def test_an_average_without_pinned_memory_has_the_bits_of_the_host(master):

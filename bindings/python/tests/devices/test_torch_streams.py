@@ -65,6 +65,11 @@ def uses_streams(emulator, rank, store):
         with torch.Stream("standin"):  # as DDP does
             future = dist.all_reduce(late(contiguous), async_op=True).get_future()
             assert future.then(lambda done: everywhere(done.value()[0], 3)).wait(), "the callback of a future"
+    with torch.Stream("standin"):  # as DDP does with a hook that compresses
+        bucket = zeros.clone()
+        future = dist.all_reduce(late(True), async_op=True).get_future()
+        future.then(lambda done: [bucket.copy_(one) for one in [zeros] * 5 + done.value()][0]).wait()
+        assert (bucket.cpu() == 3).all(), "work that a callback has queued"
     with torch.Stream("standin"):
         parts = [torch.empty(64, 32, device="standin") for _ in range(2)]
         dist.all_gather(parts, late(), async_op=True).get_future().wait()
@@ -131,18 +136,6 @@ def averages_buckets(emulator, rank, master, store):
     import torch
     import torch.distributed as dist
 
-    class Future(torch.futures.Future[torch.futures.T]):
-        """The stand-in has no events. A future that names the device waits for the stream on which it is completed instead."""
-
-        def __init__(self, devices=None):
-            super().__init__()
-            self.devices = devices
-
-        def set_result(self, result):
-            if self.devices == [result.device]:
-                torch.accelerator.current_stream().synchronize()
-            super().set_result(result)
-
     dist.init_process_group("gloo", f"file://{store}{rank}", world_size=1, rank=0)
     parameters = [torch.zeros(64).to("standin") for _ in range(2)]
     zeros, own = (torch.full((64,), value).to("standin") for value in (0.0, 1.0 + 2 * rank))
@@ -151,7 +144,6 @@ def averages_buckets(emulator, rank, master, store):
         while member.get_attribute(pccl.Attribute.GLOBAL_WORLD_SIZE) < 2:
             member.update_topology()
         hook = pccl.torch.ddp_hook(member)
-        torch.futures.Future = Future
         for _ in range(3):  # the first two steps also compare the parameters, which waits for the stream
             buffers, futures = [zeros.cpu().to("standin") for _ in parameters], []
             with torch.Stream("standin"):
@@ -161,10 +153,9 @@ def averages_buckets(emulator, rank, master, store):
                     answers = {"index": index, "is_last": index == 1, "buffer": buffer}
                     answers |= {"parameters": [parameters[index]], "gradients": [buffer]}
                     futures.append(hook(None, mock.Mock(**{f"{name}.return_value": one for name, one in answers.items()})))
-            emulator.emulator_content.restype = ctypes.c_void_p
-            for future in reversed(futures):
-                first = emulator.emulator_content(ctypes.c_void_p(future.wait().data_ptr()))
-                assert list((ctypes.c_float * 64).from_address(first)) == [2] * 64
+            with torch.Stream("standin"):
+                for future in reversed(futures):
+                    assert future.wait().cpu().tolist() == [2] * 64
     dist.destroy_process_group()
 
 
@@ -268,11 +259,12 @@ def test_replicas_get_the_changed_fragment_on_the_device(master, tmp_path):
     run(follows, 2, master, tmp_path / "store")
 
 
-def only_queues(emulator, rank, master, fault, file):
+def only_queues(emulator, rank, master, fault, file, setting=""):
     """Rank 0 has the GPU. Each of its steps takes 20 ms there, and the program is a step ahead."""
     import time
 
     import pccl.torch
+    import saving
     import torch
 
     device, progress = "cpu" if rank else "standin", pathlib.Path(file)
@@ -294,10 +286,16 @@ def only_queues(emulator, rank, master, fault, file):
         content.copy_(stepped)
 
     def counts():
-        return torch.tensor([emulator.emulator_count(what) for what in (b"own wait", b"own copy")])
+        return torch.tensor([emulator.emulator_count(what) for what in (b"own stall", b"own copy", b"launch")])
 
     steps, events, published, left_out = [], [], [], []
-    with pccl.torch.Participant(pccl.torch.AutoDiLoCo, module, master=master, min_peers=2, total_steps=2000) as peer:
+    settings = {"master": master, "min_peers": 2, "total_steps": 2000}
+    if setting == "state on the GPU" and not rank:
+        settings["outer_state_device"] = "cuda"
+    if setting == "saves" and not rank:
+        saving.pace(None, 0.2)
+        settings |= {"checkpoint_dir": f"{file}-saves", "optimizer": torch.optim.SGD(module.parameters())}
+    with pccl.torch.Participant(pccl.torch.AutoDiLoCo, module, **settings) as peer:
         peer.publish = lambda name, value: published.append(value)
         while not peer.done and len(steps) < (2000 if rank else 150):
             if rank:
@@ -322,19 +320,40 @@ def only_queues(emulator, rank, master, fault, file):
     assert 100 < model.min() <= model.max() < 2000 and published[-1] == 2.5
     assert any(left_out) == (fault == "nan") or rank
     if not rank and fault == "none":
-        waits, copies, syncs = zip(*steps[60:], strict=True)  # the first syncs are checked for overwriting masters
-        print(f"{len(waits)} steps, {syncs[-1] - syncs[0]} syncs: {sum(waits)} waits, {sum(copies)} copies")
-        # The merge's kernel is audited whenever its launches have doubled, and an audit makes eight waits.
-        audits = sum(count >= 8 for count in waits)
-        assert audits <= 2, waits
-        others = sum(waits) - 8 * audits
-        assert others <= (syncs[-1] - syncs[0]) // 4, "only an outer step that follows a merge at once may wait"
-        assert 0 in copies and 0 < sum(copies) <= 3 * (syncs[-1] - syncs[0] + 2)
+        stalls, copies, launches, syncs = zip(*steps, strict=True)
+        print(f"{len(stalls)} steps, {syncs[-1]} syncs: {sum(stalls)} stalls, {sum(copies)} copies, {sum(launches)} launches")
+        assert syncs[-1] >= 12 and not any(stalls), stalls
+        assert 0 in copies and 0 < sum(copies) <= 3 * (syncs[-1] + 2)
+        assert setting == "state on the GPU" or sum(launches) <= syncs[-1] + 1, "each merge is one launch"
+        assert setting != "saves" or len(list(pathlib.Path(f"{file}-saves").glob("step-*"))) >= 3
 
 
-@pytest.mark.parametrize("fault", ["none", "nan", "stall"])
-def test_auto_diloco_does_not_wait_for_the_device(master, fault, tmp_path):
-    run(only_queues, 2, master, fault, tmp_path / "syncs")
+@pytest.mark.parametrize(
+    ("fault", "setting"), [("none", ""), ("none", "saves"), ("none", "state on the GPU"), ("nan", ""), ("stall", "")]
+)
+def test_auto_diloco_does_not_wait_for_the_device(master, fault, setting, tmp_path):
+    run(only_queues, 2, master, fault, tmp_path / "syncs", setting, STANDIN_PROMPT="1")
+
+
+def overwrites_averages(emulator, rank, master):
+    """Rank 0 has the GPU, and sets its parameters from masters that PCCL does not know."""
+    import time
+
+    import pccl.torch
+    import torch
+
+    weights, masters = torch.nn.Parameter(torch.zeros(4096).to("cpu" if rank else "standin")), torch.zeros(4096)
+    ending = contextlib.suppress(pccl.PCCLError) if rank else pytest.raises(RuntimeError, match="overwrote the average")
+    with ending, pccl.torch.AutoDiLoCo([("w", weights)], communicator=pccl.Communicator(master), min_peers=2) as trainer:
+        while trainer.status.outer_steps < 12:
+            masters = (weights.detach() if rank else masters) + torch.linspace(1, 2, 4096) * (3 if rank else 1)
+            weights.data.copy_(masters)
+            time.sleep(0.01)
+            trainer.step(timeout=5 if rank else 60)
+
+
+def test_overwritten_averages_are_noticed_from_late_samples(master):
+    run(overwrites_averages, 2, master, STANDIN_PROMPT="1")
 
 
 def follows_without_waits(emulator, rank, master, store, free_bytes):
@@ -425,7 +444,7 @@ def saves_in_the_background(emulator, rank, master, folder, edit):
     def write(self, name, snapshot, exports):
         kept = [key for key in snapshot.tensors if key.startswith(("model.", "optimizer"))]
         values = {abs(value) for key in kept for value in snapshot.tensors[key].values.cpu().unique().tolist()}
-        saves.append((snapshot.manifest["progress"][1], values, snapshot.complete is not None))
+        saves.append((snapshot.manifest["progress"][1], values, bool(snapshot.copies)))
         real_write(self, name, snapshot, exports)
 
     pace(None, 0.0)
@@ -454,7 +473,7 @@ def saves_in_the_background(emulator, rank, master, folder, edit):
                 model.weight.data.copy_(torch.full((1 << 17,), -float(step)))
     assert overlapped >= 4 and sum(is_overlapped for _, _, is_overlapped in saves) >= 3, saves
     assert all(values == {step} for step, values, _ in saves[:-1]), saves
-    assert ("model" in saver._background._kinds) == (edit == "none") and not saves[0][2]
+    assert ("model" in saver._background._kinds) == (edit == "none")
 
 
 @pytest.mark.parametrize("edit", ["none", "swap"])

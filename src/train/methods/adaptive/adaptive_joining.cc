@@ -75,12 +75,12 @@ void AdaptiveMethod::keep_held_steps() {
                             [this](const Fragment &one) { return rounds_.not_finite_in(one) != kAllFinite; }))
         return;
     const StateSource::Pause pause(rounds_.sync().source());
+    state_.begin_change();
     for (const Fragment &fragment : model_.layout().fragments) {
         arithmetic().load(fragment, state_.parameters);
         arithmetic().load(fragment, state_.base);
     }
     static_cast<void>(arithmetic().wait());  // the caller's next wait reports an error
-    state_.forget_survey();
     state_.counters.run.model_steps = std::max(progress(state_.counters) + 1, epochs_ ? 0 : clock());
     ++state_.counters.run.outer_steps;
     run_.changed();
@@ -139,8 +139,8 @@ void AdaptiveMethod::publish_plan(const Plan &plan) {
 
 void AdaptiveMethod::prepare_for_newcomers() {
     if (!rounds_.sync().source() || schedule_.plan().momentum != Plan::Momentum::dropped) return;
+    state_.begin_change();
     arithmetic().zero(state_.momentum, state_.size);
-    state_.forget_survey();
 }
 
 // ---- Resting

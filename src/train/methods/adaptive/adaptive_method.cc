@@ -13,6 +13,7 @@ namespace pccl::train {
 Status AdaptiveMethod::open() {
     PCCL_TRY(rounds_.open());
     overlap_.emplace(rounds_.owner_of_syncs(), rounds_.sync());
+    PCCL_TRY(overlap_->staging().open());
     rounds_.track_attendance({.quorum = 1, .grace = std::chrono::seconds(1), .tend = [this] { tick(); }, .relays = true});
     return {};
 }
@@ -260,8 +261,12 @@ Status AdaptiveMethod::regrow(const Grow &grow) {
 
 /// The part "left" has the base. Without it, the base is the outer parameters.
 Status AdaptiveMethod::keep(OwnState &own) {
-    settle_base();
-    PCCL_TRY(arithmetic().wait());
+    const bool is_between_steps = schedule_.stage() == Stage::idle || schedule_.stage() == Stage::in_flight;
+    if (own.wants_reading && is_between_steps && !schedule_.is_behind()) own.reading = overlap_->begin_reading();
+    if (!own.reading) {
+        settle_base();
+        PCCL_TRY(arithmetic().wait());
+    }
     if (schedule_.is_behind()) own.refer_to("left", state_.base, state_.size * sizeof(float));
     const adaptive::StepsByFragment unsent = schedule_.steps_to_resume();
     own.put("unsent", &unsent);

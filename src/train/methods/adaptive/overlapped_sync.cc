@@ -116,8 +116,9 @@ void OverlappedSync::await_contribution() {
 /// An average with a flaw can make the call fail before its outer step, so it is left to the caller.
 void OverlappedSync::step_ahead(const Average &average, ErasedSteps &erased) {
     const bool is_sound = average.outcome && !average.nothing && average.left_out == 0 && !average.outliers.own;
+    if (!is_sound || outcome_.was_late) return;
     Step allowed = Step::allowed;
-    if (!is_sound || outcome_.was_late || !step_.compare_exchange_strong(allowed, Step::running)) return;
+    if (!owner_.state.readers.without([&] { return step_.compare_exchange_strong(allowed, Step::running); })) return;
     const FloatMode mode;
     const Clock::Time start = owner_.collectives.clock().now();
     if (sync_.step_ahead(index(), average)) {
@@ -150,6 +151,12 @@ void OverlappedSync::prepare_correction() {
     if (staged.count == 0) return;
     staging_.values().store(staged, flat_steps());
     outcome_.status = staging_.values().wait();
+}
+
+std::shared_ptr<void> OverlappedSync::begin_reading() {
+    std::shared_ptr<void> reading = owner_.state.readers.enter();
+    const Step step = step_;
+    return step == Step::running || step == Step::made ? nullptr : reading;
 }
 
 bool OverlappedSync::hold() {

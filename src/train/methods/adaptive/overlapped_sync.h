@@ -42,6 +42,8 @@ public:
     /// Waits for step 3 if that has begun, and cancels it otherwise. Returns whether it has made an outer step that end() has
     /// not followed yet.
     bool hold();
+    /// Lets step 3 wait while the result exists (Readers::enter), without cancelling it. Null: that step has begun.
+    std::shared_ptr<void> begin_reading();
     /// Waits for the end of step 2.
     void await_contribution();
 

@@ -27,8 +27,8 @@ void drop_rounding(OuterState &state, const Fragment &fragment) {
     const float *const sent = state.base + fragment.first;
     const double distance = squared_distance(outer, sent, fragment.count);
     if (!std::isfinite(distance) || distance > kSquaredRounding * sum_of_squares(sent, fragment.count)) return;
+    state.begin_change();
     std::copy_n(sent, fragment.count, outer);
-    state.forget_survey();
 }
 
 }  // namespace
@@ -104,6 +104,13 @@ void FragmentSync::add_buffers(std::size_t index, Contribution &c, std::uint32_t
     c.may_jump &= std::ranges::max(norms_, {}, &NormHistory::clipped).clipped == 0;
 }
 
+void FragmentSync::digest_later(Contribution &c, const Counters &counters) {
+    c.await_values = [this, counters, first = std::move(c.await_values)](Contribution &own) {
+        first(own);
+        own.digest = digest_.emplace(averaging_->digest(state_, counters));
+    };
+}
+
 Status FragmentSync::launch(std::size_t fragment, Contribution c, std::uint32_t members) {
     add_buffers(fragment, c, members);
     c.tag = trainer_tags::kRounds + kTagsPerAverage * fragment;
@@ -127,7 +134,7 @@ Status FragmentSync::launch(std::size_t fragment, Contribution c, std::uint32_t 
 
 FragmentSync::Collected FragmentSync::collect() {
     PCCL_ASSERT(has_pending());
-    Collected out{pending_.front(), averager_->wait()};
+    Collected out{pending_.front(), averager_->wait(), std::exchange(digest_, std::nullopt)};
     pending_.pop_front();
     Average &average = out.average;
     if (streams_ && !(average.outcome && replaces_residual(average))) streams_->keep_residual();
@@ -151,6 +158,7 @@ bool FragmentSync::replaces_residual(const Average &average) const {
 
 FragmentSync::Stepped FragmentSync::step(std::size_t index, const StepFactors &factors, bool may_publish, std::uint32_t members,
                                          Arithmetic &arithmetic) {
+    state_.readers.await();
     const StateSource::Pause pause(source_.get());
     const Fragment &fragment = layout_.fragments[index];
     StoredAverage &average = averages_[index];
@@ -228,6 +236,7 @@ void FragmentSync::abandon() {
     for (; has_pending(); pending_.pop_front())
         static_cast<void>(averager_->wait());
     ahead_.reset();
+    digest_.reset();
     source_.reset();
     if (sharded_) sharded_->forget();
     averager_->renew();

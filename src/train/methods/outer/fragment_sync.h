@@ -34,6 +34,8 @@ public:
     struct Collected {
         std::size_t fragment = 0;
         Average average;
+        /// The result of digest_later().
+        std::optional<std::uint64_t> digest;
     };
     struct OuterStepResult {
         bool is_made = false;
@@ -52,6 +54,8 @@ public:
     /// Returns whether the average computes the pseudo-gradient itself. Otherwise the caller must write it before the launch.
     bool computes_difference(std::uint32_t members) const;
     float *pseudo_gradient_of(const Fragment &fragment) const { return state_.pseudo_gradient + state_.place_of(fragment); }
+    /// Lets the averager's thread compute the contribution's digest. No other average may be pending until it is collected.
+    void digest_later(Contribution &c, const Counters &counters);
     /// Fills in the contribution's buffers, and starts its average in the background.
     Status launch(std::size_t fragment, Contribution c, std::uint32_t members);
     bool has_pending() const { return !pending_.empty(); }
@@ -130,6 +134,8 @@ private:
     double penalty_ = 0.0;
     /// The result of step_ahead(), until apply() takes it.
     std::optional<Stepped> ahead_;
+    /// The result of digest_later(), until collect() takes it.
+    std::optional<std::uint64_t> digest_;
     DeviceBus bus_{parameters_, config_.stream};
     /// Streams `difference_` from the GPU, if a parameter is there.
     std::optional<StreamedDifference> streamed_;

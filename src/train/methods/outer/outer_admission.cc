@@ -75,7 +75,7 @@ Status OuterRounds::regroup(const Admission::Needs &needs, bool before_launch, S
         // average shows a stale peer again.
         if (grown && health_.repair().diverged) {
             status_.events |= PCCL_TRAINER_DIVERGED;
-            state_.forget_survey();
+            state_.begin_change();
         }
         state_.counters.run.held = Held::before_launch;
     }
@@ -93,7 +93,7 @@ void OuterRounds::request_repair() {
     if (own_stale)
         reporter_.warn("diverged", 0,
                        "this peer has made no finite contribution for three rounds. It receives the run's state from the others");
-    state_.forget_survey();
+    state_.begin_change();
     run_.request_sync(own_stale);
 }
 

@@ -46,7 +46,10 @@ Status OuterRounds::launch(std::size_t fragment, Contribution c, const Counters 
     c.late = participation_.is_absent() || c.entering;
     c.not_finite = c.late ? kAllFinite : health_.not_finite();
     c.verify = config_.verify_every != 0 && shared.run.outer_steps % config_.verify_every == 0;
-    if (c.verify) status_.digest = c.digest = model_.arithmetic().digest(state_, shared);
+    if (c.verify && c.await_values && !model_.place().host())  // The program must not wait for its GPU.
+        sync_->digest_later(c, shared);
+    else if (c.verify)
+        status_.digest = c.digest = model_.arithmetic().digest(state_, shared);
     PCCL_TRY(sync_->launch(fragment, std::move(c), run_.world()));
     status_.penalty = sync_->penalty();
     return {};
@@ -58,6 +61,7 @@ Status OuterRounds::collect(FragmentSync::Collected &collected, bool is_missed) 
         sync_->await_earliest();
     }
     collected = sync_->collect();
+    if (collected.digest) status_.digest = *collected.digest;
     const Average &average = collected.average;
     const Fragment &fragment = model_.layout().fragments[collected.fragment];
     status_.tx_bytes += average.tx_bytes + (sync_->source() ? sync_->source()->take_sent_bytes() : 0);

@@ -14,8 +14,6 @@ from ._job import in_parallel
 from ._reading import Readers
 from ._store import Store
 
-_KEPT_STEPS = 3
-"""Pruning keeps the checkpoints of this many most recent steps."""
 OLDER_STEPS = 6
 """Pruning also keeps at most this many older checkpoints, so that an operator can roll the run back further."""
 _SAVES_PER_TRIAL = 16
@@ -154,9 +152,9 @@ class Catalogue[Layout: Saved]:
         self.own = self.own & self._found.keys() | {new.folder}
         counted = [one for one in whole if one.progress <= new.progress and one.folder in self.own and one.lineage == new.lineage]
         counted = [one for one in counted if not one.head.get("is_brief")]
-        steps = list(dict.fromkeys(one.position.count for one in counted))[:_KEPT_STEPS]
+        steps = list(dict.fromkeys(one.position.count for one in counted))[:self._layout.KEPT_STEPS]
         self.remove_leftovers(new.position.count)
-        if len(steps) == _KEPT_STEPS:
+        if len(steps) == self._layout.KEPT_STEPS:
             old = [
                 one for one in self._older(whole, min(steps)) if one.progress <= new.progress and not one.head.get("is_ordered")
             ]
@@ -211,16 +209,16 @@ class Catalogue[Layout: Saved]:
     def note_full(self) -> None:
         """Records how many older checkpoints fit into the store. Call it when a refused write has succeeded after `give_way`."""
         steps = {one.position.count for one in self._found.values() if one and not one.head.get("is_ordered")}
-        self._older_left = max(0, len(steps) - _KEPT_STEPS)
+        self._older_left = max(0, len(steps) - self._layout.KEPT_STEPS)
         self._saves_since_refusal = 0
 
     def give_way(self, with_ordered: bool, is_full: bool = True, keeps_last: bool = True) -> bool:
         """Frees space by removing the oldest checkpoint that is not needed. Returns False if there is none.
 
         A checkpoint that an operator has requested is removed last, and only if `with_ordered` is set. Unless the store is known
-        to be full, the last three steps stay. Without `keeps_last`, no step stays for being recent."""
+        to be full, the most recent steps stay. Without `keeps_last`, no step stays for being recent."""
         whole = self.scan()
-        steps = list(dict.fromkeys(one.position.count for one in whole))[: self._layout.FEWEST_STEPS if is_full else _KEPT_STEPS]
+        steps = list(dict.fromkeys(one.position.count for one in whole))[: self._layout.FEWEST_STEPS if is_full else self._layout.KEPT_STEPS]
         first_kept = min(steps, default=0) if keeps_last else max(steps, default=0) + 1
         older = [one for one in self._older(whole, first_kept, keeps_last) if with_ordered or not one.head.get("is_ordered")]
         # Remove a checkpoint that a roll-back in another directory has discarded. The operator of this directory does not know

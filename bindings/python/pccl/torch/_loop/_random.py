@@ -34,6 +34,14 @@ def _other_devices() -> dict[str, Any]:
     return {name: device} if name != "cuda" and hasattr(device, "get_rng_state") and device.is_available() else {}
 
 
+def _gpus() -> dict[str, int]:
+    """Returns the number of each GPU by the name of its generator, because a model need not be on the current GPU.
+
+    The current one is named "cuda", so that a process can resume on another GPU. A generator's state needs no CUDA context."""
+    current = torch.cuda.current_device()
+    return {"cuda" if number == current else f"cuda:{number}": number for number in range(torch.cuda.device_count())}
+
+
 def _is_in_use(device: Any) -> bool:
     return not hasattr(device, "is_initialized") or bool(device.is_initialized())
 
@@ -45,7 +53,7 @@ def state() -> dict[str, Any]:
         name, keys, *rest = numpy.random.get_state()
         saved["numpy"] = (name, keys.tolist(), *rest)
     if torch.cuda.is_initialized():  # type: ignore[no-untyped-call]
-        saved["cuda"] = torch.cuda.get_rng_state()
+        saved |= {name: torch.cuda.get_rng_state(number) for name, number in _gpus().items()}
     saved |= {name: device.get_rng_state() for name, device in _other_devices().items() if _is_in_use(device)}
     return saved
 
@@ -111,8 +119,9 @@ def restore(saved: dict[str, Any]) -> None:
     random.setstate((version, tuple(words), gauss))
     if "numpy" in saved and (numpy := sys.modules.get("numpy")):
         numpy.random.set_state(tuple(saved["numpy"]))
-    if "cuda" in saved and torch.cuda.is_available():
-        torch.cuda.set_rng_state(saved["cuda"].cpu())
+    for name, number in _gpus().items() if "cuda" in saved and torch.cuda.is_available() else ():
+        if name in saved:
+            torch.cuda.set_rng_state(saved[name].cpu(), number)
     for name, device in _other_devices().items():
         if name in saved:
             device.set_rng_state(saved[name].cpu())

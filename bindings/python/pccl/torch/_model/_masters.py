@@ -204,9 +204,9 @@ class Watch:
 
     def __init__(self, mirrors: list[Mirror]) -> None:
         every = -(-len(mirrors) // self._TENSORS)
-        self._mirrors = [mirror for mirror in mirrors[::every] if mirror.name != "nothing"]
+        self.mirrors = [mirror for mirror in mirrors[::every] if mirror.name != "nothing"]
         self._coordinates: list[tuple[torch.Tensor, ...]] = []
-        for mirror in self._mirrors:
+        for mirror in self.mirrors:
             with torch.device("cpu"):
                 at = torch.linspace(0, mirror.local.numel() - 1, min(self._ELEMENTS, mirror.local.numel()), dtype=torch.float64).long()
             shape = mirror.local.shape  # torch.unravel_index would import SymPy, which takes 25 MB and half a second
@@ -215,10 +215,12 @@ class Watch:
         # The elements that the trainer has changed, and the expected values after the next step, with masters and without.
         self._armed: tuple[torch.Tensor, torch.Tensor, torch.Tensor] | None = None
         self.in_a_row = 0
+        self.forgotten = 0
+        """The number of calls of `forget`."""
 
     def sample(self) -> torch.Tensor:
         by_device: dict[torch.device, list[torch.Tensor]] = {}
-        for mirror, at in zip(self._mirrors, self._coordinates):
+        for mirror, at in zip(self.mirrors, self._coordinates):
             local = local_part(mirror.tensor)
             elements = local[tuple([index.to(local.device) for index in at])] if local.ndim else local.reshape(1)
             by_device.setdefault(local.device, []).append(elements.float())
@@ -240,6 +242,7 @@ class Watch:
     def forget(self) -> None:
         """The next step is not checked."""
         self._last = self._armed = None
+        self.forgotten += 1
 
     def changed(self, before: torch.Tensor, after: torch.Tensor) -> None:
         """Records the parameters before and after the trainer's call. Arms the check if they differ."""

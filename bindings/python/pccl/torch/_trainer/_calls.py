@@ -9,7 +9,7 @@ from typing import Protocol
 
 import torch
 
-from ..._pccl import Setup, StepReport
+from ..._pccl import OuterCopy, Setup, StepReport
 from .._base._unfinished import end_without_export
 from .._model._layouts._island import Island
 from .._model._layouts._transfer import Allocator, State
@@ -93,6 +93,8 @@ class StateCalls(Protocol):
     def is_due(self) -> bool: ...
 
     def snapshot(self, room: Allocator, wants: Callable[[str], bool] = ...) -> None: ...
+
+    def begin_snapshot(self, room: Allocator, wants: Callable[[str], bool]) -> OuterCopy | None: ...
 
     def set_departure_room(self, room: Allocator) -> None: ...
 

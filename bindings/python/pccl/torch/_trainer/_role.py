@@ -39,6 +39,7 @@ from ._calls import Taken
 from ._caution import Caution
 from ._context import Context
 from ._queued_steps import QueuedSteps
+from ._queued_watch import QueuedWatch
 from ._readers import Readers
 from ._record import Driver, Phase, RunFacts
 from ._status import TrainerStatus
@@ -51,7 +52,7 @@ _Value = TypeVar("_Value")
 _WATCHED_STEPS = 1024
 _WATCHED_CHANGES = 8
 """With `Traits.measures_cost`, the check that the inner optimizer does not overwrite an average covers only this many outer steps
-in each period of `_WATCHED_STEPS` steps. A check waits for a GPU, so on a GPU the time between checks doubles."""
+in each period of `_WATCHED_STEPS` steps."""
 
 
 class Role:
@@ -89,6 +90,7 @@ class Role:
         self._tensors = Tensors(model, context, self._hooks, lambda: me._library)
         self._library: _pccl.Trainer = self._open()
         self._queued = QueuedSteps(model)
+        self._queued_watch: QueuedWatch | None = None
         self._steps_counted = 0
         self._changes = 0
         """The outer steps that have been checked for an inner optimizer that overwrites them, in the present period."""
@@ -322,15 +324,22 @@ class Role:
     def _make_step(self, step: Call, due: bool) -> TrainerStatus:
         """Makes one step of the C++ trainer and returns its status. `due` is true if the trainer may use the parameters in it."""
         self._steps_counted += 1
-        if self._steps_counted % _WATCHED_STEPS == 0 and (
-            self._steps_counted.bit_count() == 1 or not self._queued.are_possible()
-        ):
+        if self._steps_counted % _WATCHED_STEPS == 0:
             self._changes = 0
-        is_watched = not self._context.traits.measures_cost or self._changes < _WATCHED_CHANGES
-        if due and not (self._context.traits.measures_cost or self._model.is_recut) and self._queued.are_possible():
+        measures_cost = self._context.traits.measures_cost
+        is_on_gpu = not self._model.is_recut and self._queued.are_possible()
+        is_watched = not measures_cost or self._changes < _WATCHED_CHANGES
+        if due and is_on_gpu and not measures_cost:
             self._queued.lend_staging(self._library)
+        # The two ways of watching have different samples, and a model can move between a GPU and the host.
+        if not is_watched or (is_on_gpu and measures_cost) != bool(self._queued_watch):
+            self._context.masters.watch.forget()
+            self._queued_watch = QueuedWatch(self._context.masters) if is_watched and is_on_gpu and measures_cost else None
         try:
-            status = (self._watched_step if is_watched else self._timed_step)(step, due)
+            if self._queued_watch:
+                status = self._step_with_queued_watch(step, due, self._queued_watch)
+            else:
+                status = (self._watched_step if is_watched else self._timed_step)(step, due)
         finally:
             self._model.is_queued = False
         self._changes = 0 if status.world_grew else self._changes + status.outer_step
@@ -340,7 +349,6 @@ class Role:
         """Makes a step, and reports the time of the copies and checks around it to the C++ trainer, which plans its rounds with
         that."""
         library = self._library
-        self._context.masters.watch.forget()
         queues = due and not self._model.is_recut and self._queued.are_possible()
         self._model.is_queued = queues
         waits = due and (not queues or self._queued.was_refused)
@@ -404,6 +412,20 @@ class Role:
         # An average of this peer's steps alone changes the model only by a rounding error, so it cannot reveal an overwrite.
         if self._context.traits.applies_on_arrival and status.contributors - status.late < 2:
             watch.forget()
+        return status
+
+    def _step_with_queued_watch(self, call: Call, due: bool, watch: QueuedWatch) -> TrainerStatus:
+        """Makes a step as `_watched_step` does, but waits for no sample from the GPU."""
+        device = self._model.trained[0].memory.device
+        try:
+            self._model.reshard()
+            watch.judge()
+            samples = [watch.sample(device)]
+        except BaseException as error:
+            self._give_up(error)
+            raise
+        status = self._timed_step(call, due)
+        watch.add([*samples, watch.sample(device)] if due else samples, status.contributors - status.late < 2)
         return status
 
     def _is_step_due(self, limit: float | None) -> bool:
@@ -557,6 +579,14 @@ class Role:
             return self._recut.snapshot(room, wants)
         with Hooks() as hooks:
             self._library.snapshot(hooks.of(for_library(room)))
+
+    def begin_snapshot(self, room: Allocator, wants: Callable[[str], bool]) -> _pccl.OuterCopy | None:
+        """Takes a snapshot as `snapshot` does, but can leave its large parts to a copy in the background, which it returns."""
+        if self._recut:
+            self._recut.snapshot(room, wants)
+            return None
+        with Hooks() as hooks:
+            return self._library.snapshot(hooks.of(for_library(room)), may_leave=True)
 
     def set_departure_room(self, room: Allocator) -> None:
         """Sets the allocator for the snapshot that is taken before the peer leaves and discards its steps that are not

@@ -24,6 +24,7 @@ class Entry(Saved):
     """One autosave of Transformers or Lightning. `head` is its whole.json, whose keys docs/internals/formats.md lists."""
 
     FOLDER = re.compile(r"(\d{12})-[0-9a-f]{8}")
+    KEPT_STEPS = 2
     KEEPS_OLDER = False
     FEWEST_STEPS = 1
 

@@ -75,8 +75,10 @@ class Saved:
     FOLDER: ClassVar[re.Pattern[str]]
     """Matches the folder names that PCCL gives to checkpoints, and which it may remove. The first group is the step, or the
     number of samples if the peers share their epochs."""
+    KEPT_STEPS: ClassVar[int] = 3
+    """Pruning keeps the checkpoints of this many most recent steps. A resume needs two, because the newest can be damaged."""
     KEEPS_OLDER: ClassVar[bool] = True
-    """Whether pruning keeps some older checkpoints in addition to those of the last three steps."""
+    """Whether pruning keeps some older checkpoints in addition to those."""
     FEWEST_STEPS: ClassVar[int] = 3
     """The checkpoints of this many most recent steps stay even if the disk is full."""
 

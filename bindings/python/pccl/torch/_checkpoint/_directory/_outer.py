@@ -9,13 +9,14 @@ from collections.abc import Callable
 
 import torch
 
-from ...._pccl import LoadedRecord, Setup
+from ...._pccl import LoadedRecord, OuterCopy, Setup
 from ..._model._layouts._part import by_name
 from ..._model._layouts._transfer import Allocator, State
 from ..._model._model import Mirror, Model
 from ..._trainer._calls import StateCalls
 from ..._trainer._record import RunState
 from ..._trainer._traits import Traits
+from .._job import note_progress
 from ._checkpoint import Checkpoint
 from ._shards import Shard
 from ._snapshot import Snapshot
@@ -38,6 +39,16 @@ def add_outer(snapshot: Snapshot, mirrors: list[Mirror], state: State) -> None:
         named = {f"outer.{part}.{name}": shard for name, shard in _shards(mirrors, state.dense[part]).items()}
         snapshot.tensors |= named
         snapshot.finite += named if part in ("own", "parameters", "momentum") else ()
+
+
+def drop_repeated(snapshot: Snapshot) -> None:
+    """Removes the tensors of the part "left" that equal the outer parameters, from which a resume takes them (`_STARTS`)."""
+    for name in [name for name in snapshot.tensors if name.startswith("outer.left.")]:
+        note_progress()
+        left = snapshot.tensors[name].values
+        outer = snapshot.tensors["outer.parameters." + name.removeprefix("outer.left.")].values
+        if torch.equal(left.view(torch.int32), outer.view(torch.int32)):
+            del snapshot.tensors[name]
 
 
 class OuterPart:
@@ -64,13 +75,19 @@ class OuterPart:
         self._calls.snapshot(
             lambda name, size, _: sizes.update({} if name == "own" else {f"outer.{name}": size}), lambda _: False
         )
-        # Reserve memory for the buffer "left" too, which only some snapshots have.
-        if self._traits.applies_on_arrival:
-            sizes["outer.left"] = sizes["outer.parameters"]
         return sizes
 
-    def copy_to(self, state: State) -> None:
+    @property
+    def occasional_bytes(self) -> int:
+        """The size of the part "left", which a snapshot has only if the program has not yet taken the last average."""
+        return 4 * sum(one.local.numel() for one in self._model.trained) if self._traits.applies_on_arrival else 0
+
+    def copy_to(self, state: State, may_overlap: bool) -> OuterCopy | None:
+        """Fills `state`. With `may_overlap`, its large parts can be left to the copy in the background that this returns."""
+        if may_overlap:
+            return self._calls.begin_snapshot(state.room, state.wants)
         self._calls.snapshot(state.room, state.wants)
+        return None
 
     def copy_at_departure(self, room: Allocator) -> None:
         self._calls.set_departure_room(room)

@@ -46,7 +46,7 @@ from ._checkpoint import MODEL_FILE, Checkpoint, Stage, folder_name
 from ._export import has_final_model, is_other_end, order_of, present_model
 from ._model_only import model_only
 from ._objects import Objects
-from ._outer import OuterPart, add_outer
+from ._outer import OuterPart, add_outer, drop_repeated
 from ._progress import Progress
 from ._resume import Resumer
 from ._snapshot import Snapshot, Staging
@@ -168,6 +168,8 @@ class Saver:
         self._founding = self._calls.run.founding
         self._writer.resumed = loaded.head.get("founding", 0) if loaded else 0
         self.timer.begin()
+        for values in [one.local for one in self._outer.trained if one.local.is_cuda][:1]:
+            self._background.open(values.device)
         self._budget.take(0 if self._staging.is_in_file else self._staging.size)
         self.show()
         me = weakref.proxy(self)
@@ -236,7 +238,7 @@ class Saver:
             with self.timer.copying(is_written=True):
                 # A copy in the background can be discarded, so a save that must succeed does not use it.
                 is_routine = not self.timer.schedule.is_ordered and self.timer.left_s() == math.inf
-                taken = self._take(Stage.TRAINING, may_overlap=is_routine and self._saved_model_step >= 0)
+                taken = self._take(Stage.TRAINING, may_overlap=is_routine)
             if taken:
                 self._start(taken)
             else:
@@ -303,7 +305,8 @@ class Saver:
         writer = self._writer
         sizes = {name: shard.values.nbytes for name, shard in snapshot.tensors.items()}
         sizes |= self._outer.sizes() if self.team.is_first_replica else {}
-        if not self._budget.take(needed := sum(sizes.values())):
+        occasional = self._outer.occasional_bytes if self.team.is_first_replica and "outer.left" not in sizes else 0
+        if not self._budget.take(needed := sum(sizes.values()) + occasional):
             self._use_file(needed)
         staging = self._staging
         if snapshot.frozen and self._store.is_remote and self._exports is None and self.team.rank == 0:
@@ -350,7 +353,7 @@ class Saver:
         """Returns the buffers for the next snapshot. A large state has only one set of buffers, so this cancels a job that is
         still writing from them."""
         self._held = None
-        self._background.wait()
+        self._background.end()
         if (job := self._job) is None or job.is_over():
             return self._staging
         if self._writing is None:
@@ -392,8 +395,10 @@ class Saver:
         """Takes a snapshot of the state. Returns None, and reports the error, if that fails.
 
         With `is_last`, the program waits until the save is done, so the snapshot refers to the program's tensors without a
-        copy. With `may_overlap`, the copy from a GPU can end during the program's next step."""
+        copy. With `may_overlap`, the copies from a GPU and of the outer state can end during the program's next steps."""
         staging = self._free_staging()
+        self._background.seconds = 0.0
+        copies = []
         self._taken = (self._progress.step, self.steps_made)
         # Each snapshot takes two tokens. The second names the folder of a checkpoint with only the model.
         self._token += 2
@@ -405,10 +410,12 @@ class Saver:
                 mirrors = self._outer.trained
                 # Skip the part "own", which has the program's parameters. They are saved with the module.
                 outer = State("own".__ne__, staging.room)
-                if self.team.is_first_replica:
-                    self._outer.copy_to(outer)
+                # A file can be so slow that the next average would wait for it.
+                if self.team.is_first_replica and (rest := self._outer.copy_to(outer, may_overlap and not staging.is_in_file)):
+                    copies.append(self._background.follow(rest))
             with torch.no_grad():
                 snapshot = self.describe()
+                snapshot.copies += copies
                 snapshot.read_in_place() if is_last else snapshot.copy_to(staging, self._background if may_overlap else None)
             if self.team.is_first_replica:
                 add_outer(snapshot, mirrors, outer)
@@ -443,8 +450,9 @@ class Saver:
         folder = folder_name(taken.step, taken.token)
         snapshot = taken.snapshot
         try:
-            if snapshot.complete:
-                snapshot.complete()
+            for complete in snapshot.copies:
+                complete()
+            drop_repeated(snapshot)
             if with_model_only:
                 self._writer.write(folder_name(taken.step, taken.token + 1), model_only(snapshot), exports=False)
                 _tell(f"the time is short, so this peer has first saved the model of {self.unit} {taken.step} alone")
@@ -486,7 +494,7 @@ class Saver:
         taken = self._writing
         self._writing = None
         self._job = None
-        if taken is not None and taken.snapshot.complete:
+        if taken is not None and taken.snapshot.copies:
             # The next step can have waited for the whole copy, and a save before a preemption does.
             self.timer.tell(Copied(self.timer.schedule.blocked_s + self._background.seconds, is_written=False))
         if isinstance(job.error, FrozenChanged):

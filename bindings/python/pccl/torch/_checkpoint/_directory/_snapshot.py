@@ -26,6 +26,8 @@ _HUGE_PAGE_BYTES = 2 << 20
 _FILE_BYTES = 256 << 20
 _PIECE_BYTES = 16 << 20
 _MOST_THREADS = 8
+_MOST_CLONED_BYTES = 64 << 20
+"""A snapshot takes at most this much memory of a GPU, for the tensors that can change before the optimizer's next step."""
 
 _mappings: weakref.WeakValueDictionary[int, mmap.mmap] = weakref.WeakValueDictionary()
 """The memory mappings behind large snapshot buffers, by their address, so that their pages can be freed early."""
@@ -156,8 +158,8 @@ class Snapshot:
     """Maps each further name of a tied tensor to the first name, under which the tensor is stored."""
     finite: list[str] = field(default_factory=list)
     """The names of the tensors that must have only finite values. A save fails if one has an infinity or a NaN."""
-    complete: Callable[[], None] | None = None
-    """If a copy is still running in the background, the writer must call this before it reads the tensors."""
+    copies: list[Callable[[], None]] = field(default_factory=list)
+    """Each of these functions waits for a copy in the background. The writer must call them before it reads the tensors."""
 
     @property
     def size(self) -> int:
@@ -172,9 +174,11 @@ class Snapshot:
             values[(0,) * values.ndim].cpu()
 
     def copy_to(self, staging: Staging, background: BackgroundCopy | None = None) -> None:
-        """Copies the tensors to the staging buffers. With `background`, those that only an optimizer changes can follow later."""
+        """Copies the tensors to the staging buffers. With `background`, those on a GPU can follow later."""
         plain = []
         later: Pairs = {}
+        clones: Pairs = {}
+        clone_room = _MOST_CLONED_BYTES
         trained = set(self.finite)
         for name, shard in self.tensors.items():
             if (values := shard.values).numel():
@@ -184,8 +188,11 @@ class Snapshot:
                     plain.append((room, values))
                 elif background and name in trained and background.takes(name, values):
                     later[name] = room, values
+                elif background and values.nbytes <= clone_room and (clone := background.clone(values)) is not None:
+                    clones[name] = room, clone
+                    clone_room -= values.nbytes
                 else:
                     room.copy_(values)
-        if background and later:
-            self.complete = background.begin(later)
+        if background and (later or clones):
+            self.copies.append(background.begin(later, clones))
         _copy_all(plain)
