@@ -122,6 +122,7 @@ void pccl_sim_stream_wait(void *stream) {
 }
 
 void pccl_sim_fail_next(pccl_sim_step_t, int) {}
+void pccl_sim_delay_kernels(unsigned) {}
 void pccl_sim_kill_at(const void *) { must(cudaErrorNotSupported, "pccl_sim_kill_at"); }
 double pccl_sim_stream_clock(void *) {
     must(cudaErrorNotSupported, "pccl_sim_stream_clock");

@@ -12,6 +12,8 @@ import time
 
 import torch
 import torch.distributed as dist
+from programs import older_torch
+from torch.distributed.algorithms.ddp_comm_hooks import default_hooks
 from torch.distributed.device_mesh import DeviceMesh
 from torch.distributed.fsdp import fully_shard
 
@@ -64,7 +66,38 @@ def auto_diloco(device, master, wrap, copies):
     return weight.cpu()
 
 
+def compresses_on_another_stream(device, rank):
+    """The hook's callback converts the sum back, and DDP must not read the bucket before that has ended."""
+    if device.type != "cuda":
+        return
+    torch.manual_seed(0)
+    with torch.cuda.stream(torch.cuda.Stream()):
+        layers = torch.nn.Sequential(*(torch.nn.Linear(4096, 4096, bias=False) for _ in range(6)))
+        model = torch.nn.parallel.DistributedDataParallel(layers.to(device))
+        model.register_comm_hook(None, default_hooks.bf16_compress_hook)
+        for step in range(20):
+            model.zero_grad()
+            model(torch.randn(64, 4096, device=device) * (1 + rank)).square().mean().backward()
+            own = torch.stack([one.grad.sum() for one in model.parameters()])
+            both = [torch.empty_like(own), torch.empty_like(own)]
+            dist.all_gather(both, own)
+            assert torch.equal(*both), f"the gradients differ in step {step}"
+
+
+def makes_a_subgroup(device, rank, store):
+    """With a bound device, PyTorch splits the default group, and needs the ranks outside of the new group for that."""
+    bound = device if device.type == "cuda" else None
+    dist.init_process_group("pccl", f"file://{store}", datetime.timedelta(seconds=60), world_size=2, rank=rank, device_id=bound)
+    group = dist.new_group([0])
+    if rank == 0:
+        dist.all_reduce(values := torch.ones(4, device=device), group=group)
+        assert (values == 1).all()
+    dist.barrier()
+    dist.destroy_process_group()
+
+
 def check(rank, kind, store, master):
+    older_torch.adapt()
     device = torch.device("cuda", rank % torch.cuda.device_count()) if kind == "cuda" else torch.device("cpu")
     if kind == "cuda":
         torch.cuda.set_device(device)
@@ -77,8 +110,10 @@ def check(rank, kind, store, master):
     for wrap in (torch.nn.parallel.DistributedDataParallel, lambda model: fully_shard(model, mesh=mesh)):
         torch.testing.assert_close(trained(device, wrap, slice(16 * rank, 16 * rank + 16)), expected, rtol=1e-4, atol=1e-5)
     waits_on_another_stream(device, rank)
+    compresses_on_another_stream(device, rank)
     torch.save(auto_diloco(device, master, lambda model: fully_shard(model, mesh=mesh), False), f"{store}{rank}")
     dist.destroy_process_group()
+    makes_a_subgroup(device, rank, f"{store}-bound")
 
 
 if __name__ == "__main__":

@@ -14,7 +14,11 @@
 #include <dlfcn.h>
 #include <torch/library.h>
 
+#include <algorithm>
+#include <array>
+#include <atomic>
 #include <chrono>
+#include <cstdlib>
 #include <functional>
 #include <map>
 #include <mutex>
@@ -24,7 +28,8 @@ namespace {
 
 constexpr c10::DeviceType kType = c10::DeviceType::PrivateUse1;
 constexpr c10::StreamId kLegacyStream = 1;
-constexpr std::chrono::milliseconds kDelay{10};
+/// Each copy is this late, unless STANDIN_PROMPT is set.
+const std::chrono::milliseconds kDelay{std::getenv("STANDIN_PROMPT") ? 0 : 10};
 const c10::Device kDevice(kType, 0);
 
 /// Calls a function of the emulator. A PyTorch for CUDA has other functions with the same names.
@@ -57,6 +62,19 @@ struct Guard final : c10::impl::DeviceGuardImplInterface {
         emulator("cudaStreamCreateWithFlags", &made, 1U);
         return stream_with(made);
     }
+    c10::Stream getStreamFromGlobalPool(c10::Device device, bool) const override {
+        static const std::array pool{getNewStream(device, 0), getNewStream(device, 0), getNewStream(device, 0)};
+        static std::atomic<std::size_t> turn;
+        return pool.at(turn++ % pool.size());
+    }
+    void record(void **event, const c10::Stream &stream, c10::DeviceIndex, c10::EventFlag) const override {
+        if (!*event) emulator("cudaEventCreateWithFlags", event, 0U);
+        emulator("cudaEventRecord", *event, stream.id());
+    }
+    void block(void *event, const c10::Stream &stream) const override {
+        if (event) emulator("cudaStreamWaitEvent", stream.id(), event, 0U);
+    }
+    void destroyEvent(void *event, c10::DeviceIndex) const noexcept override { emulator("cudaEventDestroy", event); }
 };
 
 class Cache final : public c10::Allocator {
@@ -136,7 +154,14 @@ at::Tensor empty_strided(c10::IntArrayRef size, c10::IntArrayRef stride, std::op
 }
 
 at::Tensor copy_and_resize(const at::Tensor &from, const at::Tensor &to) { return copy(from, to, false); }
-void on_the_cpu(const c10::OperatorHandle &op, torch::jit::Stack *stack) { at::native::cpu_fallback(op, stack); }
+
+/// A real GPU makes the host wait only for a result that is no tensor, so the waits for other results are not counted.
+void on_the_cpu(const c10::OperatorHandle &op, torch::jit::Stack *stack) {
+    const long stalls = emulator<long>("emulator_count", "own stall");
+    at::native::cpu_fallback(op, stack);
+    const auto is_tensor = [](const c10::Argument &result) { return result.type()->kind() == c10::TypeKind::TensorType; };
+    if (std::ranges::all_of(op.schema().returns(), is_tensor)) emulator<void>("emulator_set_own_stalls", stalls);
+}
 
 C10_REGISTER_GUARD_IMPL(PrivateUse1, Guard);
 

@@ -1,8 +1,8 @@
 // Faults of a GPU. EMULATOR_FAULT is one of:
 //   wrong    a kernel leaves out its last team
 //   fails    a kernel fails when its stream reaches it. As in CUDA, all further work of the process then fails too
+//   asserts  as fails, with the error of an assertion
 //   hangs    it never ends
-//   late     the first such kernel of the process begins 14 s late
 //   no_wait  a stream does not wait for an event
 // EMULATOR_FAULTY_GPU limits the fault to one GPU, EMULATOR_FAULTY_KERNEL to kernels whose names contain that text, and
 // EMULATOR_FAULT_ABOVE to launches of more teams.
@@ -19,6 +19,7 @@ namespace emulator {
 
 /// Whether a kernel of this process has failed.
 inline std::atomic<bool> has_failed{false};
+inline std::atomic<bool> has_asserted{false};
 
 inline std::string_view fault_of(int device) {
     const char *const fault = std::getenv("EMULATOR_FAULT");

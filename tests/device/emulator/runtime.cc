@@ -5,8 +5,11 @@
 // capability. With EMULATOR_POOLS=0, the GPUs report no memory pools, as virtual GPUs do. EMULATOR_MEMORY_MIB is the memory of
 // both GPUs together. EMULATOR_EXCLUSIVE names a lock file: as in exclusive mode, only one process may then have a context.
 // emulator_count() returns how often something has happened: "context N", "allocation", "stream", "urgent
-// stream", "kernel load", "launch", "stream wait" and "device-wide wait". "device bytes" are those allocated now.
-// "own wait" and "own copy" count the calling thread alone. fault.h has the variables that make a GPU faulty.
+// stream", "kernel load", "launch", "copy", "stream wait" and "device-wide wait". "device bytes" are those allocated now.
+// "own wait" and "own copy" count the calling thread alone, and so does "own stall", which is a wait for the default stream
+// or for work that had not ended. "pinned bytes" are those allocated now. fault.h has the variables that make a GPU faulty.
+//
+// A copy on a stream of another device is refused, as CUDA does for the memory of its pools without peer access.
 #include <cuda.h>
 #include <cuda_runtime_api.h>
 
@@ -57,22 +60,22 @@ Stream &stream_of(cudaStream_t handle) {
     return *legacy.at(device);
 }
 
+/// The result of a call that has no error of its own.
+cudaError_t outcome() { return !has_failed ? cudaSuccess : has_asserted ? cudaErrorAssert : cudaErrorLaunchFailure; }
+
 cudaError_t queue(cudaStream_t handle, std::function<void()> work) {
     Stream &stream = stream_of(handle);
     if (stream.captures) stop("unknown: work in a graph");
-    if (has_failed) return cudaErrorLaunchFailure;
+    if (has_failed) return outcome();
     stream.add([work = std::move(work)] {
         if (!has_failed) work();
     });
     return cudaSuccess;
 }
 
-/// The result of a call that has no error of its own.
-cudaError_t outcome() { return has_failed ? cudaErrorLaunchFailure : cudaSuccess; }
-
 cudaError_t provide(void **address, Kind kind, int device, std::size_t bytes) {
     if (breaks_capture()) return kCaptured;
-    if (has_failed) return cudaErrorLaunchFailure;
+    if (has_failed) return outcome();
     count_slow("allocation");
     const bool fits =
         kind != Kind::device || (allocated_bytes(kind) + bytes) >> 20 < std::size_t(setting("EMULATOR_MEMORY_MIB", 1 << 20));
@@ -124,10 +127,24 @@ extern "C" {
 /// The address at which a host function on a stream can act as a kernel.
 void *emulator_content(const void *address) { return content_of(address, 1); }
 
-static thread_local long own_waits = 0, own_copies = 0;
+/// Fails all further work, as a kernel of the program does that crashes.
+void emulator_crash() { has_failed = true; }
+
+static thread_local long own_waits = 0, own_stalls = 0, own_copies = 0;
+
+static void await_here(const CUevent_st &point) {
+    ++own_waits;
+    if (point.stream && (point.stream == &stream_of(cudaStreamLegacy) || !point.stream->has_passed(point.point))) ++own_stalls;
+    point.await();
+}
+
+/// Takes back stalls that a real GPU would not have caused.
+void emulator_set_own_stalls(long stalls) { own_stalls = stalls; }
 
 long emulator_count(const char *what) {
     if (std::strcmp(what, "own wait") == 0) return own_waits;
+    if (std::strcmp(what, "own stall") == 0) return own_stalls;
+    if (std::strcmp(what, "pinned bytes") == 0) return static_cast<long>(allocated_bytes(Kind::pinned));
     if (std::strcmp(what, "own copy") == 0) return own_copies;
     return std::strcmp(what, "device bytes") == 0 ? static_cast<long>(allocated_bytes(Kind::device)) : count_of(what);
 }
@@ -153,6 +170,7 @@ void __cudaPopCallConfiguration() { stop("unknown: a launch with <<<>>>"); }
 // ---------------------------------------------------------------------------------------------------------------- driver --
 
 CUresult cuPointerGetAttribute(void *data, CUpointer_attribute attribute, CUdeviceptr address) {
+    if (has_failed) return CUDA_ERROR_LAUNCH_FAILED;
     const Allocation found = allocation_at(address);
     if (found.kind == Kind::unknown) return CUDA_ERROR_INVALID_VALUE;
     int &number = *static_cast<int *>(data);
@@ -220,6 +238,8 @@ const char *cudaGetErrorString(cudaError_t error) { return cudaGetErrorName(erro
 const char *cudaGetErrorName(cudaError_t error) {
     switch (error) {
     case cudaErrorInvalidResourceHandle: return "cudaErrorInvalidResourceHandle";
+    case cudaErrorAssert: return "cudaErrorAssert";
+    case cudaErrorInvalidValue: return "cudaErrorInvalidValue";
     case cudaErrorMemoryAllocation: return "cudaErrorMemoryAllocation";
     case cudaErrorInsufficientDriver: return "cudaErrorInsufficientDriver";
     case cudaErrorLaunchFailure: return "cudaErrorLaunchFailure";
@@ -261,12 +281,15 @@ cudaError_t cudaMemsetAsync(void *address, int value, size_t bytes, cudaStream_t
 
 /// With memory that is not pinned, the call waits.
 cudaError_t cudaMemcpyAsync(void *to, const void *from, size_t bytes, cudaMemcpyKind, cudaStream_t handle) {
-    queue(handle, [=] { std::memmove(content_of(to, bytes), content_of(from, bytes), bytes); });
     Stream &stream = stream_of(handle);
+    for (const Allocation &end : {allocation_of(to), allocation_of(from)}) {
+        if (end.kind == Kind::device && end.device != stream.device) return cudaErrorInvalidValue;
+    }
+    queue(handle, [=] { std::memmove(content_of(to, bytes), content_of(from, bytes), bytes); });
+    count("copy");
     ++own_copies;
     if (allocation_of(to).kind != Kind::unknown && allocation_of(from).kind != Kind::unknown) return outcome();
-    ++own_waits;
-    stream.await(stream.end());
+    await_here({stream.device, &stream, stream.end()});
     return outcome();
 }
 
@@ -281,7 +304,7 @@ cudaError_t cudaDeviceGetStreamPriorityRange(int *least, int *greatest) {
 
 cudaError_t cudaStreamCreateWithPriority(cudaStream_t *stream, unsigned flags, int priority) {
     if (flags != cudaStreamNonBlocking) stop("unknown: a stream that waits for the default one");
-    if (has_failed) return cudaErrorLaunchFailure;
+    if (has_failed) return outcome();
     count("stream");
     if (priority == kMostUrgent) count("urgent stream");
     *stream = reinterpret_cast<cudaStream_t>(&Stream::make(current_device()));
@@ -298,11 +321,16 @@ cudaError_t cudaStreamDestroy(cudaStream_t stream) {
 }
 
 cudaError_t cudaStreamSynchronize(cudaStream_t handle) {
-    ++own_waits;
     if (breaks_capture()) return kCaptured;
     Stream &stream = stream_of(handle);
-    stream.await(stream.end());
+    await_here({stream.device, &stream, stream.end()});
     return outcome();
+}
+
+cudaError_t cudaStreamQuery(cudaStream_t handle) {
+    Stream &stream = stream_of(handle);
+    if (breaks_capture() || stream.captures) return kCaptured;
+    return stream.has_passed(stream.end()) ? outcome() : cudaErrorNotReady;
 }
 
 cudaError_t cudaStreamWaitEvent(cudaStream_t stream, cudaEvent_t event, unsigned) {
@@ -339,9 +367,8 @@ cudaError_t cudaEventQuery(cudaEvent_t event) {
 }
 
 cudaError_t cudaEventSynchronize(cudaEvent_t event) {
-    ++own_waits;
     if (breaks_capture()) return kCaptured;
-    event->await();
+    await_here(*event);
     return outcome();
 }
 
@@ -388,9 +415,8 @@ cudaError_t cudaLaunchKernel(const void *stub, dim3 blocks, dim3 threads, void *
     std::memcpy(launch.parameters.data(), arguments[0], launch.kernel->structure_bytes);
     Word teams = *static_cast<const Word *>(arguments[1]);
     const std::string_view fault = fault_of(launch.device, launch.kernel->name, teams);
-    if (fault == "fails") return queue(stream, [] { has_failed = true; });
-    if (static std::atomic<bool> was_late{false}; fault == "late" && !was_late.exchange(true))
-        queue(stream, [] { std::this_thread::sleep_for(std::chrono::seconds(14)); });
+    if (fault == "asserts") has_asserted = true;
+    if (fault == "fails" || fault == "asserts") return queue(stream, [] { has_failed = true; });
     if (fault == "hangs") return queue(stream, [] { std::this_thread::sleep_for(std::chrono::hours(24)); });
     if (fault == "wrong") --teams;
     std::memcpy(&launch.parameters[launch.kernel->number_offset()], &teams, sizeof teams);

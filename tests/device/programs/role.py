@@ -7,6 +7,7 @@ import pathlib
 import signal
 import time
 
+import older_torch
 import torch
 from torch.distributed.tensor import DTensor
 
@@ -17,6 +18,7 @@ IS_ALONE = ROLE == "alone"
 IS_SECOND = ROLE == "second"
 KILL_MARK = pathlib.Path("killed")
 BATCH_S = 0.02
+older_torch.adapt()
 
 
 def act_as_larger_model() -> None:
