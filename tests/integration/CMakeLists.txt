@@ -92,13 +92,14 @@ pccl_series(workers.compression integration_tests Compression.Large*:Compression
 # The tests of reduces with buffers in the memory of a simulated device, at all peers or at half of them: peers of both kinds hold
 # the same bits.
 set(half PCCL_TEST_DEVICE=half)
+set(chunks PCCL_TEST_CHUNKS=1)
 pccl_series(device.reduce_matrix integration_tests Peers/ReduceMatrix.*/3 ${half})
 pccl_series(device.shard integration_tests Peers/ShardMatrix.*/3Peers_* ${half})
 pccl_series(device.one_hop integration_tests
-            OneHop.*:Peers/OneHopMatrix.*-OneHop.ErrorOf*:OneHop.MemoryHeld*:Peers/OneHopMatrix.*/8 ${half})
+            OneHop.*:Peers/OneHopMatrix.*-OneHop.ErrorOf*:OneHop.MemoryHeld*:Peers/OneHopMatrix.*/8 "${half};${chunks}")
 pccl_series(device.hierarchical integration_tests
-            Hierarchical.*:Tree.*:Sites/HierarchicalMatrix.*-Hierarchical.MemoryHeld*:Sites/HierarchicalMatrix.*/aabbcc ${half})
+            Hierarchical.*:Tree.*:Sites/HierarchicalMatrix.*-Hierarchical.MemoryHeld*:Sites/HierarchicalMatrix.*/aabbcc "${half};${chunks}")
 pccl_series(device.quantization integration_tests Quantization.*:EightBits/QuantizationError.* ${half})
 pccl_series(device.feedback integration_tests ErrorFeedback.*:CallersResidual.*-ErrorFeedback.ReturnsAll* ${half})
-pccl_series(device.repair integration_fault_tests ${repairs} PCCL_TEST_DEVICE=all)
+pccl_series(device.repair integration_fault_tests ${repairs} "PCCL_TEST_DEVICE=all;${chunks}")
 pccl_series(device.kill integration_fault_tests Kill.LargeReduces*:Kill.LargeOneHop*:Kill.OneHopReduceScattersSurvive PCCL_TEST_DEVICE=all)

@@ -80,11 +80,8 @@ void Mirror::write() {
     }
 }
 
-void Mirror::die_at(const unsigned char *element, pcclReduceOptions_t &options) const {
-    const void *const device = device_of({const_cast<unsigned char *>(element), 1});
-    if (!device) return;
-    pccl_sim_kill_at(device);
-    options.reduce_on = pcclReduceOnDevice;  // What the host adds reaches the device only after the commit.
+void Mirror::die_at(const unsigned char *element) const {
+    if (const void *const device = device_of({const_cast<unsigned char *>(element), 1})) pccl_sim_kill_at(device);
 }
 
 void Mirror::copy_back() {

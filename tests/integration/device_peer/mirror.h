@@ -30,7 +30,7 @@ public:
     /// Writes the buffers of the host to the device.
     void write();
     /// Kills this process when the device has written the element at this address of the host.
-    void die_at(const unsigned char *element, pcclReduceOptions_t &options) const;
+    void die_at(const unsigned char *element) const;
     /// Copies both buffers back, after the call.
     void copy_back();
 

@@ -78,8 +78,8 @@ pcclResult_t __wrap_pcclAllReduceWithOptions(const void *send, void *recv, const
                                              pcclReduceReport_t *report) {
     const std::size_t bytes = bytes_of(*d, d->count);
     Mirror mirror(part(send, bytes), part(recv, bytes));
-    auto with = mirror.with_device(options);
-    mirror.die_at(fatal, with);
+    const auto with = mirror.with_device(options);
+    mirror.die_at(fatal);
     const pcclResult_t result = __real_pcclAllReduceWithOptions(mirror.send(), mirror.receive(), d, &with, comm, report);
     mirror.copy_back();
     return result;
@@ -90,8 +90,8 @@ pcclResult_t __wrap_pcclAllReduceAsyncWithOptions(const void *send, void *recv, 
                                                   pcclAsyncReduceOp_t *handle) {
     const std::size_t bytes = bytes_of(*d, d->count);
     auto mirror = std::make_unique<Mirror>(part(send, bytes), part(recv, bytes));
-    auto with = mirror->with_device(options);
-    mirror->die_at(fatal, with);
+    const auto with = mirror->with_device(options);
+    mirror->die_at(fatal);
     const auto result = __real_pcclAllReduceAsyncWithOptions(mirror->send(), mirror->receive(), d, &with, comm, handle);
     if (result == pcclSuccess) flights().add(*handle, std::move(mirror));
     return result;

@@ -46,8 +46,11 @@ static bool is_on_device(const PeerOptions &options, int number) {
     return options.on_device || peers == "all" || (peers == "half" && number % 2 == 1);
 }
 
-/// Every third peer has too little pinned memory for a copy of whole buffers, so its host adds them chunk by chunk.
-static std::uint64_t pinned_bytes_of(int number) { return number % 3 == 1 ? std::uint64_t{4} << 20U : 0; }
+/// Every third peer has too little pinned memory for a copy of whole buffers, so it works on chunks. With PCCL_TEST_CHUNKS, all
+/// do. Only such a peer writes to its device before the commit, which "die_at" needs.
+static std::uint64_t pinned_bytes_of(int number) {
+    return number % 3 == 1 || std::getenv("PCCL_TEST_CHUNKS") ? std::uint64_t{4} << 20U : 0;
+}
 
 PeerProcess &World::spawn(const PeerOptions &options) {
     const int number = spawned_++;
