@@ -123,7 +123,8 @@ bool overlaps_outstanding(pcclComm_t &comm, const ReduceRequest &request) {
     if (!comm.outstanding_buffers.conflicts(request.buffers())) return false;
     for (const auto &[tag, calls] : comm.outstanding) {
         for (const auto &call : calls) {
-            if (!call->done && request.overlaps(call->reduce)) return true;
+            // The result of a call with a mirror can still be on its way to the device.
+            if ((!call->done || call->reduce.mirrored) && request.overlaps(call->reduce)) return true;
         }
     }
     return false;
@@ -299,7 +300,13 @@ pcclResult_t launch(const Result<ParsedReduce> &parsed, const pcclComm_t *commun
         // One lock for the check and the launch: handles of a tag are awaited in the order of launch.
         const std::lock_guard lock(comm.mutex);
         const bool conflict = overlaps_outstanding(comm, parsed->request);
-        const CallPtr call = comm.runtime.reduce(parsed->tag, parsed->request, false, given_up);
+        // The engine names the other operation if it runs that one, which can also wait for its device or have ended.
+        std::optional<ReduceRequest> doomed;
+        if (conflict) {
+            doomed.emplace(parsed->request).refusal = "its buffers overlap those of an operation in flight; await that one first";
+            doomed->check_finite = false;
+        }
+        const CallPtr call = comm.runtime.reduce(parsed->tag, doomed ? *doomed : parsed->request, false, given_up);
         if (conflict || call->refused) {
             refused = call;
         } else {

@@ -234,6 +234,18 @@ TEST_F(DeviceReduce, OverlappingCallsAreRefusedAlthoughTheirCopiesAreApart) {
     EXPECT_EQ(values.wrong(1), 0u);
 }
 
+TEST_F(DeviceReduce, LaunchOnTheBufferOfACallThatIsNotAwaitedFails) {
+    join(2);
+    each([&](std::size_t i) {
+        DeviceArray values(kCount, 1);
+        pcclAsyncReduceOp_t first{}, second{};
+        const auto whole = sum_of(kCount), part = sum_of(16, 2);
+        ASSERT_EQ(pcclAllReduceAsync(values.get(), values.get(), &whole, comms[i].get(), &first), pcclSuccess);
+        EXPECT_NE(pcclAllReduceAsync(values.get(), values.get(), &part, comms[i].get(), &second), pcclSuccess);
+        EXPECT_EQ(values.wrong(pcclAwaitAsyncReduce(&first, nullptr) == pcclSuccess ? 2 : 1), 0u);
+    });
+}
+
 /// A launch for each step on a chunk would make 96 for each member.
 TEST_F(DeviceReduce, LateKernelsOfQuantizedChunksShareLaunches) {
     constexpr std::size_t kMany = 32 * kCount;

@@ -79,6 +79,7 @@ Status OuterRounds::regroup(const Admission::Needs &needs, bool before_launch, S
         }
         state_.counters.run.held = Held::before_launch;
     }
+    state_.readers.await();  // The synchronization overwrites a state that has diverged unnoticed.
     Status outcome = run_.await_quorum(result);
     if (outcome) outcome = membership_.record_sync(result);
     if (before_launch) state_.counters.run.held = Held::nothing;

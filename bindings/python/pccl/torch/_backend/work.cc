@@ -130,8 +130,12 @@ void Operation::end(std::exception_ptr failure) {
 /// be the program's, which can hold the rest of a backward pass.
 void Operation::succeed(c10::ivalue::Future &future) const {
     std::vector<c10::Stream> idle;
-    for (const c10::Device device : devices_)
-        idle.push_back(c10::impl::VirtualGuardImpl(device.type()).getStreamFromGlobalPool(device, true));
+    try {
+        for (const c10::Device device : devices_)
+            idle.push_back(c10::impl::VirtualGuardImpl(device.type()).getStreamFromGlobalPool(device, true));
+    } catch (const c10::Error &) {  // PyTorch's callbacks need that pool too.
+        return future.setError(std::current_exception());
+    }
     const c10::MultiStreamGuard on_idle(idle);
     future.markCompleted(c10::IValue(results));
 }

@@ -42,7 +42,9 @@ def add_outer(snapshot: Snapshot, mirrors: list[Mirror], state: State) -> None:
 
 
 def drop_repeated(snapshot: Snapshot) -> None:
-    """Removes the tensors of the part "left" that equal the outer parameters, from which a resume takes them (`_STARTS`)."""
+    """Removes the tensors of the part "left" that equal the outer parameters, from which a resume takes them (`_STARTS`).
+
+    Call it only for a machine with one part. Otherwise a resume would take a missing tensor from another process."""
     for name in [name for name in snapshot.tensors if name.startswith("outer.left.")]:
         note_progress()
         left = snapshot.tensors[name].values

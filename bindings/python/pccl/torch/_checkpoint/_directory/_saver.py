@@ -452,7 +452,8 @@ class Saver:
         try:
             for complete in snapshot.copies:
                 complete()
-            drop_repeated(snapshot)
+            if self.team.parts == 1:
+                drop_repeated(snapshot)
             if with_model_only:
                 self._writer.write(folder_name(taken.step, taken.token + 1), model_only(snapshot), exports=False)
                 _tell(f"the time is short, so this peer has first saved the model of {self.unit} {taken.step} alone")
