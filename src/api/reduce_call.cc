@@ -286,7 +286,7 @@ void fill(pcclReduceReport_t *report, const ReduceRequest &reduce) {
     hand_out(whole, report);
 }
 
-pcclResult_t launch(const Result<ParsedReduce> &parsed, const pcclComm_t *communicator, pcclAsyncReduceOp_t *handle) {
+pcclResult_t launch(Result<ParsedReduce> &&parsed, const pcclComm_t *communicator, pcclAsyncReduceOp_t *handle) {
     if (!parsed) return fail(parsed.error());
     if (!communicator) return fail(invalid("communicator is NULL"));
     if (!handle) return fail(invalid("reduce_handle_out is NULL"));
@@ -301,12 +301,9 @@ pcclResult_t launch(const Result<ParsedReduce> &parsed, const pcclComm_t *commun
         const std::lock_guard lock(comm.mutex);
         const bool conflict = overlaps_outstanding(comm, parsed->request);
         // The engine names the other operation if it runs that one, which can also wait for its device or have ended.
-        std::optional<ReduceRequest> doomed;
-        if (conflict) {
-            doomed.emplace(parsed->request).refusal = "its buffers overlap those of an operation in flight; await that one first";
-            doomed->check_finite = false;
-        }
-        const CallPtr call = comm.runtime.reduce(parsed->tag, doomed ? *doomed : parsed->request, false, given_up);
+        if (conflict) parsed->request.refusal = "its buffers overlap those of an operation in flight; await that one first";
+        parsed->request.check_finite &= !conflict;
+        const CallPtr call = comm.runtime.reduce(parsed->tag, parsed->request, false, given_up);
         if (conflict || call->refused) {
             refused = call;
         } else {

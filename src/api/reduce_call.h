@@ -48,6 +48,6 @@ template <class Out> pcclResult_t perform(const Result<ParsedReduce> &parsed, co
     return result;
 }
 
-pcclResult_t launch(const Result<ParsedReduce> &parsed, const pcclComm_t *communicator, pcclAsyncReduceOp_t *handle);
+pcclResult_t launch(Result<ParsedReduce> &&parsed, const pcclComm_t *communicator, pcclAsyncReduceOp_t *handle);
 
 }  // namespace pccl::api

@@ -32,7 +32,7 @@ pcclResult_t launch_average(const void *send, void *recv, const pcclReduceDescri
     return guarded_initialized([&] {
         auto parsed = parse_average(send, recv, descriptor, options, streams);
         if (parsed) parsed->request.makes_links = makes_links;
-        return launch(parsed, comm, &handle);
+        return launch(std::move(parsed), comm, &handle);
     });
 }
 

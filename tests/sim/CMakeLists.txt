@@ -28,14 +28,14 @@ pccl_test(sim_trainer_tests trainers/parity_test.cc trainers/late_test.cc traine
            trainers/last_round_test.cc trainers/catch_up_test.cc trainers/lineage_test.cc trainers/program_test.cc
            trainers/handover_test.cc trainers/fleet_test.cc trainers/short_delay_test.cc trainers/planned_test.cc trainers/ledger_test.cc
            trainers/any_fleet_test.cc trainers/epochs_test.cc trainers/epochs_rate_test.cc
-           trainers/epochs_division_test.cc trainers/epochs_shards_test.cc trainers/record_test.cc trainers/transcript_test.cc trainers/collectives.cc trainers/point_to_point.cc trainers/mail.cc
+           trainers/epochs_division_test.cc trainers/epochs_shards_test.cc trainers/epochs_passes_test.cc trainers/record_test.cc trainers/transcript_test.cc trainers/collectives.cc trainers/point_to_point.cc trainers/mail.cc
            PRECOMPILE <gmock/gmock.h> trainers/simulation.h)
 target_link_libraries(sim_trainer_tests PRIVATE pccl_simulator pccl_base pccl_wire pccl_topology pccl_collective pccl_protocol pccl_kernel
                       pccl_device pccl_codec pccl_net pccl_tls pccl_master pccl_peer pccl_api pccl_train)
 pccl_compile_together(sim_trainer_tests trainers/catch_up_test.cc trainers/gossip_test.cc trainers/last_round_test.cc
                       trainers/late_test.cc trainers/late_parts_test.cc trainers/lineage_test.cc "trainers/fleet_test.cc trainers/short_delay_test.cc trainers/planned_test.cc"
                       "trainers/program_test.cc trainers/handover_test.cc" "trainers/ledger_test.cc trainers/transcript_test.cc"
-                      trainers/record_test.cc "trainers/epochs_test.cc trainers/epochs_rate_test.cc trainers/epochs_division_test.cc trainers/epochs_shards_test.cc trainers/any_fleet_test.cc")
+                      trainers/record_test.cc "trainers/epochs_test.cc trainers/epochs_rate_test.cc trainers/epochs_division_test.cc trainers/epochs_shards_test.cc trainers/epochs_passes_test.cc trainers/any_fleet_test.cc")
 pccl_compile_together(sim_tests)
 target_compile_definitions(sim_trainer_tests PRIVATE PCCL_DOCS="${PROJECT_SOURCE_DIR}/docs"
                            PCCL_TRANSCRIPTS="${CMAKE_CURRENT_SOURCE_DIR}/trainers/transcripts")

@@ -300,11 +300,13 @@ nb::tuple Trainer::take_samples(std::uint64_t epoch, std::uint64_t most, std::ui
     const std::string bytes = attachment ? std::string(attachment->c_str(), attachment->size()) : "";
     pccl::train::Places taken, upcoming;
     std::uint64_t position = 0, shuffle = 0, accumulation = 0, length = 0;
+    double run_epoch = 0.0;
     with_library("pcclTrainerTakeSamples", Access::trains, [&](pccl::train::Trainer &t) -> pccl::Status {
         PCCL_TRY(attachment ? t.sampling().await_samples(epoch, most, bytes, taken)
                             : t.sampling().take_samples(epoch, most, taken));
         const pcclTrainerStatus_t status = t.status();
         position = status.inner_steps;
+        run_epoch = status.epoch;
         accumulation = status.accumulation;
         shuffle = t.epochs().shuffle();
         length = t.epochs().longest_length();
@@ -316,18 +318,21 @@ nb::tuple Trainer::take_samples(std::uint64_t epoch, std::uint64_t most, std::ui
             ranges.append(nb::make_tuple(first, count));
         return ranges;
     };
-    return nb::make_tuple(listed(taken), listed(upcoming), position, shuffle, accumulation, length);
+    return nb::make_tuple(listed(taken), listed(upcoming), position, shuffle, accumulation, length, run_epoch);
 }
 
-nb::list Trainer::take_shards(std::uint64_t count, std::uint64_t key, std::uint64_t wanted) {
+nb::tuple Trainer::take_shards(std::uint64_t count, std::uint64_t key, std::uint64_t wanted) {
     pccl::train::ShardLedger::Loans open;
-    with_library("pcclTrainerTakeShard", Access::trains, [&](pccl::train::Trainer &t) {
-        return t.sampling().take_shards({count, key}, wanted, open);
+    bool has_free = false;
+    with_library("pcclTrainerTakeShard", Access::trains, [&](pccl::train::Trainer &t) -> pccl::Status {
+        PCCL_TRY(t.sampling().take_shards({count, key}, wanted, open));
+        has_free = t.epochs()->account().shards().has_free();
+        return pccl::Status{};
     });
     nb::list loans;
     for (const pccl::train::ShardLoan &loan : open)
         loans.append(nb::make_tuple(loan.place, loan.position));
-    return loans;
+    return nb::make_tuple(loans, has_free);
 }
 
 void Trainer::await_shards(std::uint64_t count, std::uint64_t key, std::uint64_t wanted, bool returns_samples,

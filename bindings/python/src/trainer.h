@@ -51,8 +51,8 @@ public:
     /// With an `attachment`, it waits for them.
     nb::tuple take_samples(std::uint64_t epoch, std::uint64_t most, std::uint64_t ahead,
                            const std::optional<nb::bytes> &attachment);
-    /// Returns the place and the position of each open shard.
-    nb::list take_shards(std::uint64_t count, std::uint64_t key, std::uint64_t wanted);
+    /// Returns the place and the position of each open shard, and whether the pass has a free one.
+    nb::tuple take_shards(std::uint64_t count, std::uint64_t key, std::uint64_t wanted);
     void await_shards(std::uint64_t count, std::uint64_t key, std::uint64_t wanted, bool returns_samples,
                       const nb::bytes &attachment);
     void synchronize(const nb::bytes &attachment, std::optional<double> timeout);

@@ -36,7 +36,9 @@ std::uint64_t SharedEpochs::shuffle() const { return share_ ? share_->account().
 
 void SharedEpochs::add_status(const TrainingReport::Window &window, std::uint64_t run_steps, pcclTrainerStatus_t &status) const {
     const auto position = static_cast<double>(status.inner_steps);
-    status.epoch = position / static_cast<double>(share_->account().data().samples);
+    const PassShare::Epoch epoch = share_->epoch_at(status.inner_steps);
+    status.epoch = static_cast<double>(epoch.number) +
+                   static_cast<double>(status.inner_steps - epoch.begin) / static_cast<double>(share_->account().data().samples);
     status.seed = share_->account().data().seed;
     status.lr_factor = rate_scale().factor();
     status.momentum_exponent = rate_scale().momentum_exponent();

@@ -144,6 +144,11 @@ struct StepReport {
     std::optional<std::uint64_t> shard = {};
     std::optional<std::uint64_t> shard_position = {};
     std::optional<bool> has_read_shard = {};
+    /// Makes each pass over a stream an epoch. These four are the fields of PassReport, and the last three come together.
+    std::optional<std::uint64_t> pass_step_batches = {};
+    std::optional<std::uint64_t> pass_extent = {};
+    std::optional<bool> has_pass_ended = {};
+    std::optional<std::uint64_t> pass_probe = {};
     /// A hash of the first batches of a program that draws its own, below 2^62. A peer with the hash of an earlier member fails.
     std::optional<std::uint64_t> first_batches = {};
     /// The program is about to end its loop early, with finish(true).
@@ -159,6 +164,8 @@ struct StepReport {
             Field{"inner_memory", &StepReport::inner_memory}, Field{"has_rising_loss", &StepReport::has_rising_loss},
             Field{"has_steady_rate", &StepReport::has_steady_rate}, Field{"shard", &StepReport::shard},
             Field{"shard_position", &StepReport::shard_position}, Field{"has_read_shard", &StepReport::has_read_shard},
+            Field{"pass_step_batches", &StepReport::pass_step_batches}, Field{"pass_extent", &StepReport::pass_extent},
+            Field{"has_pass_ended", &StepReport::has_pass_ended}, Field{"pass_probe", &StepReport::pass_probe},
             Field{"first_batches", &StepReport::first_batches}, Field{"stop_cause", &StepReport::stop_cause},
             Field{"saved_step", &StepReport::saved_step}, Field{"save_failure", &StepReport::save_failure});
     }

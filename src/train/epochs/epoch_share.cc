@@ -18,6 +18,7 @@ void EpochShare::adopt(const SampleAccount &account) {
     if (account.slots() == account_.slots() && account.pack() == account_.pack()) return;
     leave();
     account_ = account;
+    passes_.begin_at(account_);
 }
 
 void EpochShare::add_slots(std::size_t newcomers, std::optional<std::size_t> own, std::uint64_t seed, std::uint64_t shuffle) {
@@ -25,6 +26,7 @@ void EpochShare::add_slots(std::size_t newcomers, std::optional<std::size_t> own
         slot_ = account_.slots() + *own;
         queue_ = {};
         shards_.follow({});
+        if (passes_.own.step_batches != 0) shards_.end_pass();
         passed_ = account_.begin();
         fleet_used_ = account_.end();
         least_position_ = 0;
@@ -48,11 +50,14 @@ std::uint64_t EpochShare::step_batches() const {
 /// A program is in a later epoch than its run if that has gone back to a checkpoint.
 SampleAccount::Ranges EpochShare::upcoming(std::uint64_t epoch, std::uint64_t most) const {
     SampleAccount::Ranges out;
-    if (!slot_ || !has_passed() || epoch < passed_ / account_.data().samples) return out;
+    if (!slot_ || !has_passed() || epoch < epoch_at(passed_).number) return out;
+    const std::uint64_t limit = passes_.limit(account_);
     std::uint64_t skipped = queue_.taken, left = std::min(most, queue_.kept - queue_.taken);
     for (const SampleRange &range : account_.queue(*slot_)) {
         const std::uint64_t count = std::min(left, less_or_zero(range.count, skipped));
-        if (count != 0) out.push_back({range.first + skipped, count});
+        const std::uint64_t existing = std::min(count, less_or_zero(limit, range.first + skipped));
+        if (existing != 0) out.push_back({range.first + skipped, existing});
+        if (existing != count) break;
         left -= count;
         skipped = less_or_zero(skipped, range.count);
     }
@@ -93,7 +98,12 @@ std::uint64_t EpochShare::step(std::uint64_t number) {
 
 /// The last batches of an epoch can be too few for a step. As on one machine, the program drops them or keeps their gradients.
 void EpochShare::wait(std::uint64_t last_step) {
-    if (shards_.is_waiting()) return;
+    if (shards_.is_waiting()) {
+        if (passes_.own.step_batches == 0 || account_.shards().has_free() || end_of(last_step) == queue_.taken) return;
+        shards_.end_step(last_step);
+        queue_.steps.emplace_back(last_step, queue_.used = queue_.taken);
+        return;
+    }
     queue_.used = queue_.taken;
     if (last_step_samples_ == 0 && !accumulation_)
         step_samples_ = std::max(step_samples_, 2 * since_step_);  // its first step needs more
@@ -101,12 +111,54 @@ void EpochShare::wait(std::uint64_t last_step) {
     queue_.steps.emplace_back(last_step, queue_.taken);
 }
 
+/// The next reader of a shard repeats the void steps only if the passes are epochs. Other programs cannot go back in a shard.
+void EpochShare::forfeit() {
+    queue_.lost = queue_.used = queue_.taken;
+    if (passes_.own.step_batches != 0) shards_.forfeit();
+}
+
+bool EpochShare::holds_up_pass() const {
+    return slot_ && passes_.own.step_batches != 0 && account_.shards().is_outrun(*slot_) &&
+           !account_.shards().loans(*slot_).empty();
+}
+
+/// Forgets the last `samples` that the program has taken.
+void EpochShare::take_back(std::uint64_t samples) {
+    queue_.taken -= samples;
+    since_step_ = less_or_zero(since_step_, samples);
+    queue_.used = std::min(queue_.used, queue_.taken);
+    queue_.lost = std::min(queue_.lost, queue_.taken);
+    for (auto &step : queue_.steps)
+        step.second = std::min(step.second, queue_.taken);
+}
+
+void EpochShare::note_extent(std::uint64_t extent, bool has_ended, std::uint64_t probe) {
+    if (!slot_ || !has_passed()) return;
+    passes_.own = {passes_.own.step_batches, extent, has_ended, probe};
+    if (!has_ended) return;
+    const SampleAccount::Ranges &queue = account_.queue(*slot_);
+    take_back(samples_beyond(queue, queue_.taken, extent) - samples_beyond(queue, queue_.used, extent));
+}
+
+/// A program whose passes are epochs groups its shards itself. A run of 2.8.0 has lent single files.
+ShardList EpochShare::lent_as(const ShardList &list) const {
+    const bool stays = list.count <= FileGroups::kGroups || passes_.own.step_batches != 0 || list == account_.shards().list();
+    return stays ? list : FileGroups(list).list();
+}
+
+/// A program that has not passed the end of the last pass would name that one's shards.
 ShardLedger::Loans EpochShare::open_shards(const ShardList &list, std::uint64_t wanted) {
-    return shards_.open(list, slot_ ? account_.shards().loans(*slot_) : ShardLedger::Loans{}, wanted);
+    if (passes_.own.step_batches != 0 && !has_passed()) return {};
+    groups_ = lent_as(list) == list ? std::nullopt : std::optional(FileGroups(list));
+    ShardLedger::Loans open = shards_.open(lent_as(list), slot_ ? account_.shards().loans(*slot_) : ShardLedger::Loans{}, wanted);
+    if (groups_) std::ranges::transform(open, open.begin(), [&](const ShardLoan &group) { return groups_->file_of(group); });
+    return open;
 }
 
 void EpochShare::note_shard(std::uint64_t place, std::uint64_t position, bool is_read, std::uint64_t last_step) {
-    shards_.note(place, position, is_read, since_step_ == 0 ? std::optional(last_step) : std::nullopt);
+    if (groups_ && !is_read) return;
+    const ShardLoan now = groups_ ? groups_->group_after(place) : ShardLoan{place, position, is_read};
+    shards_.note(now.place, now.position, now.is_read, since_step_ == 0 ? std::optional(last_step) : std::nullopt);
 }
 
 void EpochShare::begin_shard_wait(bool returns_samples) {
@@ -143,7 +195,9 @@ std::uint64_t EpochShare::position(std::uint64_t before, bool passes) {
     const double others = std::min(static_cast<double>(own) * others_per_own_, 2.0 * static_cast<double>(fleet_gain_));
     const std::uint64_t guess =
         std::max({before + stepped, least_position_, fleet_used_ + own + static_cast<std::uint64_t>(others)});
-    return std::max(account_.begin(), std::min(guess, less_or_zero(account_.end(), 1)));
+    // A guess must not pass the unknown end of a stream.
+    const std::uint64_t bound = std::max({passes_.horizon(account_), before, least_position_, fleet_used_ + own});
+    return std::max(account_.begin(), std::min({guess, bound, less_or_zero(account_.end(), 1)}));
 }
 
 // ---- The averages
@@ -155,7 +209,11 @@ SampleReport EpochShare::report(std::uint64_t whole_step, std::uint64_t step_us,
     if (accumulation_) accumulation_->add_to(own, update_us, traits);
     if (!has_begun_epoch_) own.step_us >>= idle_epochs_;
     if (shards_.is_starved()) own.step_us = SampleReport::kNeverUs;
-    if (slot_) own.shards = shards_.report(account_.shards().loans(*slot_), whole_step, account_.shards().is_scarce());
+    if (holds_up_pass()) shards_.give_up();
+    if (slot_)
+        own.shards = shards_.report(account_.shards().loans(*slot_), whole_step, account_.shards().is_scarce(), steps_ahead_);
+    own.shards.step_us = step_us;
+    own.pass = passes_.own;
     if (shards_.is_waiting() && queue_.taken > queue_.used && queue_.kept <= fewest_kept())
         own.shards.need = ShardReport::Need::waits_with_samples;
     own.first_batches = first_batches;
@@ -164,6 +222,9 @@ SampleReport EpochShare::report(std::uint64_t whole_step, std::uint64_t step_us,
 
 SampleAccount::Deal EpochShare::follow(Round round) {
     division_ = divide_accumulation(round.reports, round.length, round.scales_rate);
+    const SampleAccount::Ranges queue = slot_ ? account_.queue(*slot_) : SampleAccount::Ranges{};
+    const bool had_shards = account_.shards().list().count != 0;
+    steps_ahead_ = round.steps_ahead;
     SampleAccount::Deal deal = account_.follow(round.reports, round.length, round.steps_ahead);
     account_.clock = round.clock;
     longest_length_ = round.length;
@@ -176,7 +237,12 @@ SampleAccount::Deal EpochShare::follow(Round round) {
         static_cast<std::size_t>(std::ranges::count_if(std::span(round.reports).first(*slot_), &SampleReport::is_present));
     repeats_batches_ = own.first_batches != 0 && std::ranges::count(std::span(round.reports).first(*slot_), own.first_batches,
                                                                     &SampleReport::first_batches) != 0;
+    passes_.follow(account_, round.reports, *slot_);
     slot_ = slot;
+    const bool has_ended_pass = had_shards && account_.shards().list().count == 0;
+    if (has_ended_pass) shards_.end_pass();
+    if (has_ended_pass || (deal.ends_epoch && account_.passes() != 0)) take_back(queue_.taken);
+    if (account_.is_cut()) take_back(samples_beyond(queue, queue_.taken, account_.end()));
     shards_.follow(account_.shards().loans(slot));
     if (accumulation_) accumulation_->follow(own.accumulation.batches);
     const std::uint64_t settled = std::max(own.lost, own.whole);

@@ -5,7 +5,9 @@
 #pragma once
 
 #include "train/epochs/division.h"
+#include "train/epochs/file_groups.h"
 #include "train/epochs/own_accumulation.h"
+#include "train/epochs/pass_share.h"
 #include "train/epochs/rate_scale.h"
 #include "train/epochs/sample_account.h"
 #include "train/epochs/shard_share.h"
@@ -53,7 +55,7 @@ public:
     /// Marks the samples of the steps up to `last_step` as lost, unless the model has them already.
     void lose(std::uint64_t last_step) { queue_.lost = std::max(queue_.lost, end_of(last_step)); }
     /// Marks all samples that the program has taken as lost, so that the run assigns them again.
-    void forfeit() { queue_.lost = queue_.used = queue_.taken; }
+    void forfeit();
     /// Returns an estimate of how many samples the whole run has trained on, given the last estimate `before`. Call it at the end
     /// of each call of the program. It reaches the end of an epoch only if `passes` is true, which means that the program has the
     /// model of that moment.
@@ -62,6 +64,8 @@ public:
     std::uint64_t pass(std::uint64_t end);
     bool has_passed() const { return passed_ == account_.begin(); }
     bool has_begun_epoch() const { return has_begun_epoch_; }
+    /// Returns the list that the ledger has for a program with these shards.
+    ShardList lent_as(const ShardList &list) const;
     /// Returns the unread shards that the program has open, after it has opened up to `wanted` of the peer's loans.
     ShardLedger::Loans open_shards(const ShardList &list, std::uint64_t wanted);
     /// See ShardShare::note(). `last_step` is the number of the program's last step.
@@ -70,6 +74,15 @@ public:
     /// step.
     void begin_shard_wait(bool returns_samples);
     void end_shard_wait() { shards_.set_waiting(false); }
+    /// Returns whether the program waits only because the peer has had too few of the free shards.
+    bool has_run_dry() const { return shards_.runs_dry_often() && account_.shards().has_free(); }
+    /// Makes each pass over the program's stream an epoch. See PassReport::step_batches.
+    void end_epochs_with_passes(std::uint64_t step_batches) { passes_.own.step_batches = step_batches; }
+    /// Records what the program has read of a stream that is divided by position. If that has ended, the samples beyond its end
+    /// that the program has taken go back.
+    void note_extent(std::uint64_t extent, bool has_ended, std::uint64_t probe);
+    const PassShare &passes() const { return passes_; }
+    PassShare::Epoch epoch_at(std::uint64_t index) const { return passes_.epoch_at(account_, index); }
     /// See SampleReport.
     std::uint64_t first_batches = 0;
 
@@ -101,8 +114,8 @@ public:
     /// Returns whether other members have samples left to train on.
     bool others_work() const { return others_unused_ != 0; }
     /// Returns whether the end of the epoch waits for this peer: the other members have samples for at most one step each, in
-    /// which they can hang too.
-    bool is_awaited() const { return others_unused_ <= others_step_samples_; }
+    /// which they can hang too. It also waits for this peer's shards if the others have none.
+    bool is_awaited() const { return others_unused_ <= others_step_samples_ || holds_up_pass(); }
     /// Returns whether an earlier member has reported the same first batches as this one, at the last average.
     bool repeats_batches() const { return repeats_batches_; }
     /// Returns the largest SampleRange::strikes (failed attempts to train on a range) in this peer's queue.
@@ -125,6 +138,8 @@ private:
 
     std::uint64_t end_of(std::uint64_t step) const;
     std::uint64_t fewest_kept() const;
+    bool holds_up_pass() const;
+    void take_back(std::uint64_t samples);
     void measure(const Round &round, const SampleReport &own, const SampleAccount::Deal &deal);
     void scale_rate(const Round &round, double power);
 
@@ -132,6 +147,9 @@ private:
     std::optional<std::size_t> slot_;
     Queue queue_;
     ShardShare shards_;
+    std::optional<FileGroups> groups_;
+    PassShare passes_;
+    std::uint64_t steps_ahead_ = 0;
     bool repeats_batches_ = false;
     std::uint64_t longest_length_ = 0;
     RateScale rate_scale_;

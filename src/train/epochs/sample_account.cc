@@ -3,11 +3,13 @@
 // The packed words are: samples, length, seed, begin, end, clock, slots, ranges. Each range follows as two words: its first
 // place, and its count in 40 bits below its strikes in 4 bits and its slot, counted from 1. A free range has slot 0.
 // From 2.5.0 on, the highest byte of the word `slots` has Data::shuffle, and the four bytes below it have `rate_gain`.
+// From 2.9.0 on, bit 16 of the word `ranges` has `is_cut`, and the bits above it have `passes`.
 // The words of the ShardLedger follow.
 #include "train/epochs/sample_account.h"
 
 #include <algorithm>
 #include <numeric>
+#include <utility>
 
 #include "base/assert.h"
 
@@ -18,6 +20,8 @@ using Ranges = SampleAccount::Ranges;
 
 constexpr std::size_t kAccountHead = 8;
 constexpr unsigned kStrikesShift = 40, kSlotShift = 44, kGainShift = 24, kShuffleShift = 56;
+constexpr unsigned kCutShift = 16;
+constexpr unsigned kPassesShift = 17;
 constexpr std::uint64_t kMostSlots = 1U << 16U;
 
 void append_range(Ranges &to, const SampleRange &range) {
@@ -75,12 +79,26 @@ std::uint64_t samples_in(const Ranges &ranges) {
     return samples;
 }
 
+std::uint64_t samples_beyond(const Ranges &ranges, std::uint64_t count, std::uint64_t end) {
+    std::uint64_t beyond = 0;
+    for (const SampleRange &range : ranges) {
+        const std::uint64_t part = std::min(count, range.count);
+        beyond += range.first + part - std::clamp(end, range.first, range.first + part);
+        count -= part;
+    }
+    return beyond;
+}
+
 std::uint64_t fastest_step_us(std::span<const SampleReport> reports) {
     std::uint64_t fastest = UINT64_MAX;
     for (const SampleReport &one : reports) {
         if (one.is_present() && one.step_us != 0) fastest = std::min(fastest, one.step_us);
     }
     return fastest == UINT64_MAX ? 1 : fastest;
+}
+
+bool are_streams_compared(std::span<const SampleReport> reports) {
+    return std::ranges::none_of(reports, [](const SampleReport &one) { return one.pass.extent != 0 && one.pass.probe == 0; });
 }
 
 std::uint64_t SampleAccount::done() const {
@@ -111,34 +129,83 @@ SampleAccount::Deal SampleAccount::follow(std::span<const SampleReport> reports,
     Deal deal;
     std::vector<Slot> staying;
     std::vector<SampleReport> present;
+    std::vector<const ShardReport *> of_shards;
+    std::uint64_t step_batches = 0;
     const std::uint64_t fewest = fewest_failures();
     for (std::size_t i = 0; i < slots_.size(); ++i) {
         SampleReport report = reports[i].is_present() ? reports[i] : SampleReport{};
         settle(slots_[i], report, slots_[i].failures == fewest, deal);
+        of_shards.push_back(report.is_present() ? &reports[i].shards : nullptr);
         if (!report.is_present()) continue;
         staying.push_back(std::move(slots_[i]));
         present.push_back(report);
+        step_batches = std::max(step_batches, std::min(report.pass.step_batches, Accumulation::kMostBatches));
     }
     slots_ = std::move(staying);
+    shards_.settle(of_shards);
+    if (step_batches != 0) find_end_of_pass(present);
     tidy_free();
     if (done() == end_) {
         deal.ends_epoch = begin_ != end_;
+        if (std::exchange(is_cut_, false) && deal.ends_epoch) {
+            // The short last step of a pass counts as a whole one.
+            const std::uint64_t step = std::max<std::uint64_t>(step_batches, 1);
+            end_ = std::max(end_, std::min(length, (end_ + step - 1) / step * step));
+            ++passes_;
+        }
         begin_ = end_;
         forget_failures();
     }
     const std::uint64_t end = std::min({length, kMostPlaces, (begin_ / data_.samples + 1) * data_.samples});
-    if (end > end_) {
+    if (end > end_ && !is_cut_) {
         append_range(free_, {end_, end - end_});
         end_ = end;
     }
     deal_out(present, steps, deal);
-    lend_shards(reports, present, deal);
+    lend_shards(present, deal, step_batches == 0);
     return deal;
+}
+
+/// Removes all samples from the index `end` on that are not done.
+void SampleAccount::cut_at(std::uint64_t end, std::span<SampleReport> present) {
+    const auto cut = [end](Ranges &ranges) {
+        std::erase_if(ranges, [end](const SampleRange &range) { return range.first >= end; });
+        for (SampleRange &range : ranges)
+            range.count = std::min(range.count, end - range.first);
+    };
+    cut(free_);
+    for (std::size_t i = 0; i < slots_.size(); ++i) {
+        present[i].used -= samples_beyond(slots_[i].queue, present[i].used, end);
+        cut(slots_[i].queue);
+        present[i].kept = samples_in(slots_[i].queue);
+    }
+    is_cut_ = true;
+}
+
+/// With shards, an index stands for any batch, so the pass has as many as are done. By position, it has those of the longest
+/// stream, unless the members can compare their streams: a shorter one is then a mistake.
+void SampleAccount::find_end_of_pass(std::span<SampleReport> present) {
+    if (shards_.has_ended_pass()) {
+        const std::uint64_t end = done();
+        cut_at(0, present);
+        end_ = end;
+        shards_ = {};
+        shards_.set_slots(slots_.size());
+        return;
+    }
+    std::uint64_t extent = 0;
+    for (const SampleReport &one : present)
+        extent = std::max(extent, one.pass.extent);
+    const bool are_compared = are_streams_compared(present);
+    const auto ends = [&](const SampleReport &one) { return one.pass.has_ended && (one.pass.extent == extent || !are_compared); };
+    if (is_cut_ || extent <= begin_ || extent > end_ || std::ranges::none_of(present, ends)) return;
+    cut_at(extent, present);
+    end_ = extent;
 }
 
 /// `present` has the settled reports of the members that stay. The run is stuck if, after the `deal`, its only unused samples are
 /// with broken members, or with members that wait for a shard and cannot pass those samples on.
-void SampleAccount::lend_shards(std::span<const SampleReport> reports, std::span<SampleReport> present, const Deal &deal) {
+void SampleAccount::lend_shards(std::span<SampleReport> present, const Deal &deal, bool begins_passes) {
     using Need = ShardReport::Need;
     const std::uint64_t broken_from = fewest_failures() + kMostFailures;
     bool is_stuck = true;
@@ -152,10 +219,9 @@ void SampleAccount::lend_shards(std::span<const SampleReport> reports, std::span
         is_stuck &= must_train || dealt == one.used || slots_[i].failures >= broken_from;
     }
     std::vector<const ShardReport *> of_slots;
-    auto next = present.begin();
-    for (const SampleReport &one : reports)
-        of_slots.push_back(one.is_present() ? &(next++)->shards : nullptr);
-    shards_.follow(of_slots, is_stuck);
+    for (const SampleReport &one : present)
+        of_slots.push_back(&one.shards);
+    shards_.lend(of_slots, is_stuck, begins_passes);
 }
 
 /// Afterwards `used` and `kept` count from the new head. Only a member that is as sound as any other blames the samples.
@@ -218,6 +284,7 @@ void SampleAccount::deal_out(std::span<const SampleReport> reports, std::uint64_
 std::string SampleAccount::flaw() const {
     if (data_.samples == 0 || data_.samples > kMostSamples || std::max({end_, data_.seed, clock}) > kMostPlaces)
         return "a number is outside its limits";
+    if (passes_ > std::min(begin_, kMostSamples)) return "it has more passes than samples";
     if (end_ < begin_ || end_ > (begin_ / data_.samples + 1) * data_.samples) return "the places are not of one epoch";
     Ranges all = free_;
     for (const Slot &slot : slots_)
@@ -253,27 +320,31 @@ std::vector<std::uint64_t> SampleAccount::pack() const {
         shards_.pack(of_shards, false);
     }
     words[6] |= data_.shuffle << kShuffleShift | rate_gain << kGainShift;
-    words[kAccountHead - 1] = (words.size() - kAccountHead) / 2;
+    words[kAccountHead - 1] = (words.size() - kAccountHead) / 2 | std::uint64_t{is_cut_} << kCutShift | passes_ << kPassesShift;
     words.insert(words.end(), of_shards.begin(), of_shards.end());
     return words;
 }
 
 std::optional<SampleAccount> SampleAccount::unpack(std::span<const std::uint64_t> words) {
-    if (words.size() < kAccountHead || words[7] > (words.size() - kAccountHead) / 2) return std::nullopt;
+    if (words.size() < kAccountHead) return std::nullopt;
+    const std::uint64_t ranges = words[7] % (std::uint64_t{1} << kCutShift);
+    if (ranges > (words.size() - kAccountHead) / 2) return std::nullopt;
     const std::uint64_t slots = words[6] % (std::uint64_t{1} << kGainShift);
     if (slots > kMostSlots) return std::nullopt;
     SampleAccount account({words[0], words[1], words[2], words[6] >> kShuffleShift}, words[3]);
     account.end_ = words[4];
+    account.is_cut_ = (words[7] >> kCutShift & 1U) != 0;
+    account.passes_ = words[7] >> kPassesShift;
     account.clock = words[5];
     account.rate_gain = words[6] >> kGainShift & UINT32_MAX;
     account.slots_.resize(slots);
-    for (std::size_t at = kAccountHead; at < kAccountHead + 2 * words[7]; at += 2) {
+    for (std::size_t at = kAccountHead; at < kAccountHead + 2 * ranges; at += 2) {
         const std::uint64_t word = words[at + 1], slot = word >> kSlotShift;
         if (slot > account.slots()) return std::nullopt;
         Ranges &to = slot == 0 ? account.free_ : account.slots_[slot - 1].queue;
         to.push_back({words[at], word & kMostSamples, word >> kStrikesShift & 15U});
     }
-    auto shards = ShardLedger::unpack(words.subspan(kAccountHead + 2 * words[7]), slots);
+    auto shards = ShardLedger::unpack(words.subspan(kAccountHead + 2 * ranges), slots);
     if (!shards || !account.flaw().empty()) return std::nullopt;
     account.shards_ = std::move(*shards);
     return account;

@@ -4,6 +4,8 @@
 // N. Each member has a *slot* with a queue of ranges, and sends a SampleReport with each average. All members follow the same
 // reports, so their copies are equal.
 //
+// A stream has no known N. Its indices count batches, and the account ends an epoch where a pass over the stream ends.
+//
 // Guarantee: each sample index of the present epoch is free, in one queue, or done. It is done when a report says that the model
 // has its step, or when kMostStrikes contributions with it were left out. The size depends on the members, and not on the data.
 #pragma once
@@ -47,6 +49,21 @@ struct Accumulation {
     bool is_adaptive = false;
 };
 
+/// What one member knows of the present pass over a stream.
+struct PassReport {
+    /// The batches of a step on one machine, of which the first index of an epoch is a multiple. With 0, passes are no epochs.
+    std::uint64_t step_batches = 0;
+    /// If the stream is divided by position, it has a batch for each index below this one.
+    std::uint64_t extent = 0;
+    /// Whether the pass has no further batch.
+    bool has_ended = false;
+    /// A hash of some batches in its lowest kProbeBits, and above them a number that says which ones. It is 0 if the stream has
+    /// no order that members can compare.
+    std::uint64_t probe = 0;
+
+    static constexpr unsigned kProbeBits = 32;
+};
+
 /// One member's progress through its queue of samples, which it sends with each average. The fields from `lost` to `kept` count
 /// samples from the head of that queue. The report of a lost member has only zeros.
 struct SampleReport {
@@ -68,6 +85,7 @@ struct SampleReport {
     ShardReport shards{};
     /// A hash of the first batches of a program that draws its own, or 0.
     std::uint64_t first_batches = 0;
+    PassReport pass{};
 
     bool is_present() const { return step_samples != 0; }
 };
@@ -121,6 +139,10 @@ public:
     /// Returns the first sample index of the present epoch. It equals end() before the first follow() and at the run's end.
     std::uint64_t begin() const { return begin_; }
     std::uint64_t end() const { return end_; }
+    /// Returns the number of passes over a stream that have ended an epoch.
+    std::uint64_t passes() const { return passes_; }
+    /// Returns whether end() is the end of a pass.
+    bool is_cut() const { return is_cut_; }
     /// Returns the number of samples of the whole run that are done.
     std::uint64_t done() const;
     std::size_t slots() const { return slots_.size(); }
@@ -155,12 +177,16 @@ private:
     void forget_failures();
     void settle(Slot &slot, SampleReport &report, bool is_sound, Deal &deal);
     void tidy_free();
-    void lend_shards(std::span<const SampleReport> reports, std::span<SampleReport> present, const Deal &deal);
+    void cut_at(std::uint64_t end, std::span<SampleReport> present);
+    void find_end_of_pass(std::span<SampleReport> present);
+    void lend_shards(std::span<SampleReport> present, const Deal &deal, bool begins_passes);
     void deal_out(std::span<const SampleReport> reports, std::uint64_t steps, Deal &deal);
 
     Data data_;
     std::uint64_t begin_ = 0;
     std::uint64_t end_ = 0;
+    std::uint64_t passes_ = 0;
+    bool is_cut_ = false;
     /// The ranges that are assigned to no member, sorted by sample index.
     Ranges free_;
     std::vector<Slot> slots_;
@@ -169,6 +195,10 @@ private:
 
 /// Returns the total number of samples in the ranges.
 std::uint64_t samples_in(const SampleAccount::Ranges &ranges);
+/// Returns the number of samples among the first `count` of the ranges whose index is at least `end`.
+std::uint64_t samples_beyond(const SampleAccount::Ranges &ranges, std::uint64_t count, std::uint64_t end);
+/// Returns whether each member that reads a stream by position has an order that the others must have too.
+bool are_streams_compared(std::span<const SampleReport> reports);
 /// Returns the shortest known `step_us` of the reports, or 1 if none is known. A member without a measurement counts as that
 /// fast.
 std::uint64_t fastest_step_us(std::span<const SampleReport> reports);

@@ -6,6 +6,7 @@
 #include "train/epochs/shard_ledger.h"
 
 #include <algorithm>
+#include <numeric>
 #include <set>
 
 #include "base/assert.h"
@@ -30,14 +31,27 @@ bool keeps_spare(const ShardReport *report) {
     });
 }
 
+/// A member that has made no step yet outruns only a program that hangs.
+bool outruns(const ShardReport &waiting, const ShardReport &other) {
+    constexpr std::uint64_t kFactor = 3;
+    constexpr std::uint64_t kUnknownStepUs = 3'000'000;
+    return other.step_us / kFactor > (waiting.step_us != 0 ? waiting.step_us : kUnknownStepUs);
+}
+
 }  // namespace
 
 bool ShardLedger::has_free() const {
     return !returned_.empty() || !postponed_.empty() || next_ % std::max<std::uint64_t>(list_.count, 1) != 0;
 }
 
-bool ShardLedger::has_unread() const {
-    return std::ranges::any_of(slots_, [](const Loans &loans) { return unread_in(loans) != 0; });
+bool ShardLedger::has_ended_pass() const { return next_ != 0 && !has_free() && std::ranges::all_of(slots_, &Loans::empty); }
+
+/// Returns whether a member has an unread shard, and is fast enough that `waiting` should let it end the pass.
+bool ShardLedger::is_held_up(std::span<const ShardReport *const> reports, const ShardReport &waiting) const {
+    for (std::size_t i = 0; i < slots_.size(); ++i) {
+        if (unread_in(slots_[i]) != 0 && (!outruns(waiting, *reports[i]) || keeps_spare(reports[i]))) return true;
+    }
+    return false;
 }
 
 /// Returns the loans that the member keeps.
@@ -72,36 +86,45 @@ bool ShardLedger::lend(Loans &to, bool may_begin_pass) {
     return true;
 }
 
-void ShardLedger::follow(std::span<const ShardReport *const> reports, bool is_stuck) {
+void ShardLedger::settle(std::span<const ShardReport *const> reports) {
     PCCL_ASSERT(reports.size() == slots_.size());
     std::vector<Loans> staying;
-    std::vector<const ShardReport *> present;
-    std::size_t lent = 0;
     for (std::size_t i = 0; i < reports.size(); ++i) {
         Loans kept = settle(slots_[i], reports[i]);
         if (!reports[i]) continue;
         if (list_.count == 0 && reports[i]->list.count != 0) list_ = reports[i]->list;
-        lent += kept.size();
         staying.push_back(std::move(kept));
-        present.push_back(reports[i]);
     }
     slots_ = std::move(staying);
+}
+
+void ShardLedger::lend(std::span<const ShardReport *const> reports, bool is_stuck, bool begins_passes) {
     is_scarce_ = false;
+    outrun_.assign(slots_.size(), false);
     if (list_.count == 0) return;
+    std::size_t lent = 0;
+    for (const Loans &loans : slots_)
+        lent += loans.size();
+    std::vector<std::size_t> fastest_first(slots_.size());
+    std::iota(fastest_first.begin(), fastest_first.end(), 0);
+    std::ranges::stable_sort(fastest_first, {}, [&](std::size_t i) { return reports[i]->step_us; });
     // A member that waits in vain makes the others return their spare shards with their next reports.
-    const bool has_no_way_out = is_stuck && std::ranges::none_of(present, keeps_spare);
+    const bool has_no_way_out = is_stuck && std::ranges::none_of(reports, keeps_spare);
     for (const auto need : {ShardReport::Need::waits_with_samples, ShardReport::Need::waits}) {
         const bool must_step = has_no_way_out && need == ShardReport::Need::waits_with_samples;
-        for (std::size_t i = 0; i < slots_.size(); ++i) {
-            if (present[i]->need != need || present[i]->list != list_ || unread_in(slots_[i]) != 0) continue;
-            is_scarce_ |= !lend(slots_[i], must_step || !has_unread());
+        for (const std::size_t i : fastest_first) {
+            if (reports[i]->need != need || reports[i]->list != list_ || unread_in(slots_[i]) != 0) continue;
+            if (lend(slots_[i], next_ == 0 || (begins_passes && (must_step || !is_held_up(reports, *reports[i]))))) continue;
+            is_scarce_ = true;
+            for (std::size_t other = 0; other < slots_.size(); ++other)
+                outrun_[other] = outrun_[other] || outruns(*reports[i], *reports[other]);
         }
     }
     // The members take turns, so that none collects the last shards of a pass.
     for (bool has_lent = true; has_lent && lent < kManyLoans;) {
         has_lent = false;
         for (std::size_t i = 0; i < slots_.size(); ++i) {
-            if (present[i]->list != list_ || unread_in(slots_[i]) >= present[i]->wanted || !lend(slots_[i], next_ == 0)) continue;
+            if (reports[i]->list != list_ || unread_in(slots_[i]) >= reports[i]->wanted || !lend(slots_[i], next_ == 0)) continue;
             has_lent = true;
             ++lent;
         }

@@ -5,7 +5,8 @@
 // the SampleAccount, and their reports travel with the SampleReports. So all copies of the ledger are equal.
 //
 // Guarantee: each place is free, lent to one member, or done. A pass begins only when the members have read all shards of the
-// last one, or when they have opened all of them and the run could not end otherwise.
+// last one, when only far slower members still read, or when all shards are open and the run could not end otherwise. If the
+// passes are epochs, the SampleAccount ends each of them instead, and the next one has a new ledger.
 #pragma once
 
 #include <cstdint>
@@ -57,27 +58,35 @@ struct ShardReport {
     Need need = Need::none;
     /// There is one mark for each of the member's loans.
     std::vector<std::uint64_t> marks{};
+    /// The time of one of the member's steps, or of its program's absence. It is 0 if it is not known.
+    std::uint64_t step_us = 0;
 };
 
 class ShardLedger {
 public:
-    static constexpr std::size_t kMostLoans = 64;
+    static constexpr std::size_t kMostLoans = 1024;
     /// With this many loans in the run, a member gets a shard only when it waits. The ledger then still fits the shared state.
-    static constexpr std::size_t kManyLoans = 2048;
+    static constexpr std::size_t kManyLoans = 4096;
     using Loans = std::vector<ShardLoan>;
 
     const ShardList &list() const { return list_; }
     const Loans &loans(std::size_t slot) const { return slots_.at(slot); }
     /// Returns whether a shard of the present pass is free.
     bool has_free() const;
-    /// Returns whether a member has waited in vain at the last follow(). The others then return the shards that they have not
+    /// Returns whether a member has waited in vain at the last lend(). The others then return the shards that they have not
     /// opened.
     bool is_scarce() const { return is_scarce_; }
+    /// Returns whether a far faster member has waited in vain at the last lend(), so that this one holds up the pass.
+    bool is_outrun(std::size_t slot) const { return slot < outrun_.size() && outrun_[slot]; }
+    /// Returns whether the model has all shards of the present pass.
+    bool has_ended_pass() const;
 
     void set_slots(std::size_t count) { slots_.resize(count); }
-    /// Takes one report for each slot, which is null for a lost member. The slots of lost members are removed. `is_stuck` means
-    /// that the run makes no progress until the members that wait with samples get a shard.
-    void follow(std::span<const ShardReport *const> reports, bool is_stuck);
+    /// Takes one report for each slot, which is null for a lost member. The slots of lost members are removed.
+    void settle(std::span<const ShardReport *const> reports);
+    /// Takes the reports of the slots that settle() has left. `is_stuck` means that the run makes no progress until the members
+    /// that wait with samples get a shard.
+    void lend(std::span<const ShardReport *const> reports, bool is_stuck, bool begins_passes);
 
     /// Appends nothing if no member has asked for shards. Without `with_slots`, all loans are stored as free.
     void pack(std::vector<std::uint64_t> &words, bool with_slots) const;
@@ -87,7 +96,7 @@ public:
 private:
     Loans settle(const Loans &loans, const ShardReport *report);
     bool lend(Loans &to, bool may_begin_pass);
-    bool has_unread() const;
+    bool is_held_up(std::span<const ShardReport *const> reports, const ShardReport &waiting) const;
 
     ShardList list_;
     /// The first place that has never been lent.
@@ -98,6 +107,7 @@ private:
     std::deque<ShardLoan> postponed_;
     std::vector<Loans> slots_;
     bool is_scarce_ = false;
+    std::vector<bool> outrun_;
 };
 
 }  // namespace pccl::train

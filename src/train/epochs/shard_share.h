@@ -24,17 +24,27 @@ public:
     /// Records whether the program waits for a shard.
     void set_waiting(bool is_waiting);
     bool is_waiting() const { return is_waiting_; }
+    /// Returns whether the program waits although its peer has twice asked for more shards because it had run dry.
+    bool runs_dry_often() const { return is_waiting_ && dry_reports_ >= 2; }
     /// Returns whether the program has waited for a whole average, so that others should make its steps.
     bool is_starved() const { return has_waited_in_vain_; }
 
-    /// `whole_step` is the last step that the model will contain.
-    ShardReport report(const Loans &loans, std::uint64_t whole_step, bool is_scarce);
+    /// Takes the open shards from the program. Each is returned when the model has all samples that the program has got of it.
+    void give_up();
+    /// Takes the positions back to those that the model has, because the program's later steps are void.
+    void forfeit();
+
+    /// `whole_step` is the last step that the model will contain. A member gets samples for `steps_ahead` steps in advance.
+    ShardReport report(const Loans &loans, std::uint64_t whole_step, bool is_scarce, std::uint64_t steps_ahead);
+    /// Forgets the shards of a pass that has ended an epoch. The program names those of the next one when it begins that.
+    void end_pass();
     /// Takes the peer's loans after an average, and forgets all others.
     void follow(const Loans &loans);
 
 private:
     struct Progress {
         bool is_open = false;
+        bool is_given_up = false;
         bool is_returning = false;
         /// The ShardReport's marks for all samples that the program has got, and for those that the model has.
         std::uint64_t given = 0;
@@ -52,6 +62,9 @@ private:
     /// The number of shards that the program has finished since the last report, and the recent peak of that number.
     std::uint64_t finished_ = 0;
     std::uint64_t usually_finished_ = 0;
+    /// The number of steps since the last report.
+    std::uint64_t steps_ = 0;
+    std::uint64_t dry_reports_ = 0;
     bool is_waiting_ = false;
     bool has_reported_need_ = false;
     bool has_waited_in_vain_ = false;

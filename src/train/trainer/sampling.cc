@@ -19,7 +19,7 @@ void list_places(const SampleAccount::Ranges &ranges, Places &out) {
 
 bool Sampling::has_ended(std::uint64_t epoch) const {
     const std::uint64_t position = model_.state().counters.inner_steps;
-    return position >= program_.run_steps || position / epochs_->account().data().samples > epoch;
+    return position >= program_.run_steps || epochs_->epoch_at(position).number > epoch;
 }
 
 bool Sampling::trains_on() const { return !life_.has_left() && (reporter_.status().events & PCCL_TRAINER_RUN_FINISHED) == 0; }
@@ -74,10 +74,13 @@ Status Sampling::take_shards(const ShardList &list, std::uint64_t wanted, ShardL
     if (list.count == 0 || list.count > SampleAccount::kMostSamples)
         return invalid("shards is " + std::to_string(list.count) + ". Pass a number from 1 to 2^40 - 1");
     if (!consensus_.is_single_process()) PCCL_TRY(membership_.leave_on_failure(method_.attend()));
-    if (const ShardList &of_run = epochs_->account().shards().list(); of_run.count != 0 && of_run != list) {
-        const std::string how = of_run.count == list.count ? "their names or their order differ"
-                                                           : "it has " + std::to_string(of_run.count) + ", and this program " +
-                                                                 std::to_string(list.count);
+    const bool is_behind = epochs_->passes().own.step_batches != 0 && !epochs_->has_passed();
+    if (const ShardList &of_run = epochs_->account().shards().list();
+        of_run.count != 0 && of_run != epochs_->lent_as(list) && !is_behind) {
+        const std::string how =
+            of_run.count == list.count || of_run.count == FileGroups::kGroups
+                ? "their number, names or order differ"
+                : "it has " + std::to_string(of_run.count) + ", and this program " + std::to_string(list.count);
         return refusal(collectives_.leave_file(),
                        "the run has other shards: " + how + ". Give all machines the same sorted list, or begin another run");
     }
@@ -86,7 +89,7 @@ Status Sampling::take_shards(const ShardList &list, std::uint64_t wanted, ShardL
 }
 
 Status Sampling::sync_for_shards(const ShardList &list, std::uint64_t wanted, const std::string &attachment) {
-    const std::uint64_t epoch = model_.state().counters.inner_steps / epochs_->account().data().samples;
+    const std::uint64_t epoch = epochs_->epoch_at(model_.state().counters.inner_steps).number;
     const std::size_t held = epochs_->open_shards(list, 0).size();
     OpenWait wait;
     std::optional<std::uint64_t> done;

@@ -109,6 +109,9 @@ Status Trainer::report(const StepReport &report) {
         epochs_->note_shard(*report.shard, report.shard_position.value_or(0), report.has_read_shard.value_or(false),
                             program_.steps_made);
     }
+    if (report.pass_step_batches && epochs_) epochs_->end_epochs_with_passes(*report.pass_step_batches);
+    if (report.pass_extent && epochs_)
+        epochs_->note_extent(*report.pass_extent, report.has_pass_ended.value_or(false), report.pass_probe.value_or(0));
     if (report.first_batches && epochs_) epochs_->first_batches = *report.first_batches;
     if (report.cost_s) method_->add_cost(*report.cost_s);
     if (report.stop_cause) ending_.stop_for(*report.stop_cause);

@@ -1,6 +1,7 @@
 // A fleet that shares epochs. A step marks each of its samples in all four fragments, so the model shows which samples it has.
 #pragma once
 
+#include <bit>
 #include <numeric>
 
 #include <pccl/extend.h>
@@ -29,6 +30,8 @@ struct Machine {
     enum class Division : std::uint8_t { none, followed, ignored } division = Division::none;
     std::uint64_t fewest_batches = 1;
     bool is_adaptive = false;
+    /// The stream of this machine lacks this many batches at its end, or has other ones from this index on.
+    std::uint64_t lacks = 0, differs_from = UINT64_MAX;
 };
 
 struct Script {
@@ -52,15 +55,22 @@ struct Script {
     std::uint64_t passes = 1;
     /// If set, the program asks for a shard only after the run has given it a step.
     bool opens_shard_in_step = false;
+    /// If set, each of `epochs` passes over a stream of `samples` batches is an epoch, whose length the run does not know.
+    /// Without shards, the stream is divided by position.
+    bool passes_are_epochs = false;
+    double max_gb_per_hour = 0.0;
 
     std::uint64_t total() const { return samples * epochs; }
 };
 
 struct Program {
+    static constexpr std::uint64_t kEndless = std::uint64_t{1} << 32U;
+
     void live() {
         pcclTrainerConfig_t config{};
         train::set_defaults(config, pcclMethodAutoDiLoCo);
         config.min_peers = script.min_peers;
+        if (script.max_gb_per_hour != 0.0) config.max_gb_per_hour = script.max_gb_per_hour;
         config.agree_context = this;
         if (script.processes > 1) config.island_consensus = agree;
         if (script.move) w.assign(std::reduce(script.tensors.begin(), script.tensors.end()), 1.0F);
@@ -71,8 +81,9 @@ struct Program {
         }
         ASSERT_TRUE(train::Trainer::make(config, process->collectives(), tensors, trainer));
         call([&] {
-            return trainer->set_up({.epochs = train::Epochs{script.samples, script.steps != 0 ? script.steps : script.total(),
-                                                            machine.batch, own_seed}});
+            return trainer->set_up(
+                {.epochs = train::Epochs{script.passes_are_epochs ? kEndless : script.samples,
+                                         script.steps != 0 ? script.steps : script.total(), machine.batch, own_seed}});
         });
         if (script.scales_rate) call([&] { return trainer->set_up({.scales_rate = true}); });
         if (machine.division != Machine::Division::none) {
@@ -83,10 +94,13 @@ struct Program {
         EXPECT_TRUE(trainer->report({.has_steady_rate = script.has_steady_rate}));
         if (!script.load.empty()) call([&] { return trainer->load(script.load); });
         call([&] { return trainer->join(); });
-        for (std::uint64_t epoch = status.inner_steps / script.samples; trains() && epoch < script.epochs; ++epoch) {
+        if (script.passes_are_epochs) call([&] { return trainer->report({.pass_step_batches = machine.accumulates}); });
+        for (auto epoch = static_cast<std::uint64_t>(status.epoch); trains() && epoch < script.epochs; ++epoch) {
+            pass = {epoch, trainer->epochs()->epoch_at(status.inner_steps).begin};
             while (train_batch(epoch)) {
             }
             if (trains()) models[epoch] = w;
+            ends.push_back(status.inner_steps);
             work(machine.evaluation);
         }
         call([&] { return trainer->finish(true); });
@@ -104,6 +118,8 @@ struct Program {
         if (places.empty()) call([&] { return trainer->sampling().next_samples(epoch, machine.batch, places); });
         if (!trains() || places.empty() || (script.opens_shard_in_step && !open_shard())) return false;
         if (script.shards != 0) places = {{read_from_shard(), 1}};
+        if (script.passes_are_epochs && script.shards == 0 && !read_at(places.front().first)) return true;
+        if (script.passes_are_epochs) places.front().first += epoch * script.samples;
         if (open_batches++ == 0) planned = status.accumulation;
         EXPECT_EQ(status.accumulation, planned) << "the accumulation has changed within a step";
         work(machine.step + (++batches == machine.pauses_at && part == 0 ? machine.pause : Duration{}));
@@ -134,7 +150,8 @@ struct Program {
     /// Returns false if the training has ended.
     bool open_shard() {
         const train::ShardList list{script.shards};
-        while (trains() && status.inner_steps < (script.steps != 0 ? script.steps : script.total())) {
+        while (trains() && status.inner_steps < (script.steps != 0 ? script.steps : script.total()) &&
+               (!script.passes_are_epochs || static_cast<std::uint64_t>(status.epoch) == pass.number)) {
             train::ShardLedger::Loans open;
             call([&] { return trainer->sampling().take_shards(list, 1, open); });
             if (!open.empty()) {
@@ -153,6 +170,21 @@ struct Program {
                 {.shard = shard->place, .shard_position = shard->position, .has_read_shard = shard->position == size});
         });
         return sample;
+    }
+    /// Turns a sample index into an index within the pass, and returns whether the stream has that batch.
+    bool read_at(std::uint64_t &place) {
+        place -= pass.begin;
+        const std::uint64_t length = script.samples - machine.lacks;
+        read_of_pass =
+            std::min(length, std::max(place + 1, std::exchange(read_pass, pass.number) == pass.number ? read_of_pass : 0));
+        const std::uint64_t probed = std::bit_floor(read_of_pass);
+        const std::uint64_t probe =
+            (pass.begin + probed) << train::PassReport::kProbeBits | (probed > machine.differs_from ? 2 : 1);
+        call([&] {
+            return trainer->report(
+                {.pass_extent = pass.begin + read_of_pass, .has_pass_ended = place >= length, .pass_probe = probe});
+        });
+        return place < length;
     }
     bool ends_step(std::uint64_t epoch) {
         if (machine.division != Machine::Division::followed) return batches % machine.accumulates == 0;
@@ -187,6 +219,9 @@ struct Program {
     std::map<std::uint64_t, std::vector<float>> models{};  ///< at the end of each epoch
     std::vector<std::uint64_t> read{};
     std::optional<train::ShardLoan> shard{};
+    train::PassShare::Epoch pass{};
+    std::uint64_t read_pass = 0, read_of_pass = 0;
+    std::vector<std::uint64_t> ends{};   ///< the position at the end of each epoch
     std::vector<double> factors{};       ///< of each batch
     std::vector<std::uint64_t> steps{};  ///< the batches of each
     std::uint64_t open_batches = 0, planned = 0;

@@ -132,6 +132,21 @@ TEST(Shards, RunEndsWithDrawnLoopsAndFaults) {
         stream_with_drawn_fault(seed);
 }
 
+TEST(Shards, SmallOnesKeepTheBudget) {
+    std::vector<double> bytes_per_s;
+    for (const std::uint64_t shards : {4U, 4800U}) {
+        Script script = stream_of({{}, {}}, shards);
+        script.samples = 4800;
+        script.max_gb_per_hour = 0.04;
+        Fleet fleet(script);
+        const double seconds = fleet.run();
+        EXPECT_LT(seconds, 1.5 * 2400 * 0.04);
+        EXPECT_EQ(reads_of(fleet), std::vector<int>(4800, 1));
+        bytes_per_s.push_back(static_cast<double>(fleet.of(0).status.tx_bytes) / seconds);
+    }
+    EXPECT_LT(bytes_per_s[1], 1.5 * bytes_per_s[0]);
+}
+
 TEST(Shards, FourMachinesEndSooner) {
     Fleet fleet(stream_of({{}, {}, {}, {}}, 32));
     EXPECT_LT(fleet.run(), 960 * 0.04 / 3.5);
@@ -192,14 +207,21 @@ TEST(Shards, CheckpointKeepsThePositions) {
     EXPECT_EQ(std::remove(file.c_str()), 0);
 }
 
+void follow(train::ShardLedger &ledger, std::span<const train::ShardReport *const> reports, bool is_stuck) {
+    ledger.settle(reports);
+    std::vector<const train::ShardReport *> present(reports.begin(), reports.end());
+    std::erase(present, nullptr);
+    ledger.lend(present, is_stuck, true);
+}
+
 TEST(ShardLedger, ShardWithoutAPositionIsLentLast) {
     using train::ShardReport;
     train::ShardLedger ledger;
     ledger.set_slots(2);
     ShardReport asks{{4, 7}, 1, ShardReport::Need::waits};
-    ledger.follow(std::array<const ShardReport *, 2>{&asks, &asks}, false);
+    follow(ledger, std::array<const ShardReport *, 2>{&asks, &asks}, false);
     asks.wanted = 9;
-    ledger.follow(std::array<const ShardReport *, 2>{nullptr, &asks}, false);
+    follow(ledger, std::array<const ShardReport *, 2>{nullptr, &asks}, false);
     EXPECT_EQ(ledger.loans(0), (train::ShardLedger::Loans{{1}, {2}, {3}, {0}}));
 }
 
@@ -211,23 +233,23 @@ TEST(ShardLedger, StuckMemberWaitsForASpareShard) {
     ShardReport stuck{{3, 7}, 1, ShardReport::Need::waits_with_samples};
     ShardReport idle{{3, 7}, 2};
     const std::array<const ShardReport *, 2> reports{&stuck, &idle};
-    ledger.follow(reports, false);
+    follow(ledger, reports, false);
     ASSERT_EQ(ledger.loans(1), (Loans{{1}, {2}}));
 
     stuck.marks = {ShardReport::kDone};
     idle.marks = {0, ShardReport::kSpare};
-    ledger.follow(reports, true);
+    follow(ledger, reports, true);
     EXPECT_EQ(ledger.loans(0), Loans{});
     EXPECT_TRUE(ledger.is_scarce());
 
     stuck.marks = {};
     idle.marks = {0, ShardReport::kSpare | ShardReport::kReturned};
-    ledger.follow(reports, true);
+    follow(ledger, reports, true);
     EXPECT_EQ(ledger.loans(0), Loans{{2}});
 
     stuck.marks = {ShardReport::kDone};
     idle.marks = {0};
-    ledger.follow(reports, true);
+    follow(ledger, reports, true);
     EXPECT_EQ(ledger.loans(0), Loans{{3}}) << "all shards are open, so the next pass must begin";
 }
 
@@ -237,7 +259,7 @@ TEST(ShardLedger, MemberWithSamplesGetsTheLastShard) {
     ledger.set_slots(2);
     const ShardReport idle{{1, 7}, 1, ShardReport::Need::waits};
     const ShardReport stuck{{1, 7}, 1, ShardReport::Need::waits_with_samples};
-    ledger.follow(std::array{&idle, &stuck}, true);
+    follow(ledger, std::array{&idle, &stuck}, true);
     EXPECT_EQ(ledger.loans(0), train::ShardLedger::Loans{});
     EXPECT_EQ(ledger.loans(1), train::ShardLedger::Loans{{0}});
 }

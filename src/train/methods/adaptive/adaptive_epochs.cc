@@ -168,6 +168,11 @@ Status AdaptiveMethod::follow_samples(const SyncVerdict &own, adaptive::VerdictA
                        "this machine trains on the same batches as a member. Pass your stream as the loader, take your files "
                        "from peer.shards(files), or give each machine its own data");
     }
+    if (epochs_->passes().differs()) {
+        return refusal(collectives_.leave_file(),
+                       "this machine's stream differs from a member's in its length or in a later batch. Give all machines the "
+                       "same files, and give each random generator of the stream a seed");
+    }
     verdict.request_step = adaptive::kAnyStep;
     verdict.has_all_steps = deal.ends_epoch;
     if (deal.ends_epoch) verdict.request = has_all_samples() ? adaptive::Request::end : adaptive::Request::evaluation;
@@ -198,7 +203,9 @@ Status AdaptiveMethod::sync_for_samples(const std::string &attachment) {
     if (!epoch_models_.empty()) return show_epoch_model();
     epochs_->wait(program_.steps_made);
     // It can take three syncs until another member has returned samples. Afterwards this one keeps to the plan.
-    if (schedule_.stage() == Stage::idle && ++syncs_without_step_ > kSyncsPerRound && epochs_->others_work())
+    // Small shards must not hasten the syncs beyond a budget either.
+    const bool saves_traffic = schedule_.plan().reason == Plan::Reason::budget && epochs_->has_run_dry();
+    if (schedule_.stage() == Stage::idle && ((++syncs_without_step_ > kSyncsPerRound && epochs_->others_work()) || saves_traffic))
         await_call(interval_s());
     attachments_.waiting = attachment;
     Status outcome = run(adaptive::Await{epochs_->has_passed()});

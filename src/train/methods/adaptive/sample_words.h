@@ -21,7 +21,11 @@ enum OfSlot : std::size_t {
     kShards,
     kShardsKey,
     kShardsWish,
+    kShardsStepUs,
     kFirstBatches,
+    kPassStep,
+    kPassExtent,
+    kPassProbe,
     kPerSlot
 };
 
@@ -54,8 +58,10 @@ constexpr unsigned kWantedShift = 2;
 inline void put(std::span<std::uint64_t> words, const SampleAccount &account, std::size_t slot, const SampleReport &r) {
     std::size_t at = place_of(slot);
     const std::uint64_t wish = r.shards.wanted << kWantedShift | static_cast<std::uint64_t>(r.shards.need);
-    for (const std::uint64_t word : {r.step_samples, r.step_us, r.lost, r.whole, r.used, r.kept, word_of(r.accumulation),
-                                     r.shards.list.count, r.shards.list.key, wish, r.first_batches})
+    const std::uint64_t extent = r.pass.extent << 1U | std::uint64_t{r.pass.has_ended};
+    for (const std::uint64_t word :
+         {r.step_samples, r.step_us, r.lost, r.whole, r.used, r.kept, word_of(r.accumulation), r.shards.list.count,
+          r.shards.list.key, wish, r.shards.step_us, r.first_batches, r.pass.step_batches, extent, r.pass.probe})
         words[at++] = word;
     std::ranges::copy(r.shards.marks, words.subspan(marks_of(account, slot)).begin());
 }
@@ -66,9 +72,10 @@ inline std::vector<SampleReport> reports_in(std::span<const std::uint64_t> words
     for (std::size_t slot = 0; slot < slots; ++slot) {
         const auto w = words.subspan(place_of(slot), kPerSlot);
         const auto need = static_cast<ShardReport::Need>(w[kShardsWish] % (1U << kWantedShift));
-        const ShardReport shards{{w[kShards], w[kShardsKey]}, w[kShardsWish] >> kWantedShift, need};
+        const ShardReport shards{{w[kShards], w[kShardsKey]}, w[kShardsWish] >> kWantedShift, need, {}, w[kShardsStepUs]};
+        const PassReport pass{w[kPassStep], w[kPassExtent] >> 1U, (w[kPassExtent] & 1U) != 0, w[kPassProbe]};
         reports.push_back({w[kStepSamples], w[kStepUs], w[kLost], w[kWhole], w[kUsed], w[kKept],
-                           accumulation_in(w[kAccumulation]), shards, w[kFirstBatches]});
+                           accumulation_in(w[kAccumulation]), shards, w[kFirstBatches], pass});
     }
     return reports;
 }
