@@ -3,8 +3,10 @@
 import itertools
 import os
 import random
+import sys
 import time
 
+import pytest
 import torch
 
 
@@ -20,20 +22,30 @@ class Plain(torch.utils.data.IterableDataset):
         return map(row, self.numbers)
 
 
-class Sharded(torch.utils.data.IterableDataset):
-    def __init__(self, shards):
-        self.shards = shards
-        self.num_shards = len(shards)
+def load_datasets():
+    """Transformers would import the package in every test, so it has a folder of its own."""
+    if (folder := f"{sys.prefix}/apart") not in sys.path:
+        sys.path.append(folder)
+    package = pytest.importorskip("datasets")
+    package.config.SLEEP_TIME_ON_THREADS_SHUTDOWN = 0
+    package.disable_progress_bars()
+    return package
 
-    @classmethod
-    def of(cls, count, rows, first=0):
-        return cls([range(first + rows * shard, first + rows * (shard + 1)) for shard in range(count)])
 
-    def shard(self, count, index):
-        return Sharded(self.shards[index::count])
+def rows_of(shards):
+    yield from (row(number) for first, end in shards for number in range(first, end))
 
-    def __iter__(self):
-        return map(row, itertools.chain(*self.shards))
+
+def sharded(count, rows, first=0, read=rows_of):
+    """A Hugging Face stream with `rows` in each shard, or with a list of such numbers."""
+    ends = itertools.accumulate(rows if isinstance(rows, list) else [rows] * count, initial=first)
+    return load_datasets().IterableDataset.from_generator(read, gen_kwargs={"shards": list(itertools.pairwise(ends))})
+
+
+def unsteady_rows(shards):
+    """Drops other rows in each process."""
+    chance = random.Random(os.getpid())
+    yield from (one for one in rows_of(shards) if chance.random() < 0.7)
 
 
 class Shuffled(Plain):
@@ -53,17 +65,6 @@ class Drawn(Plain):
 
     def __iter__(self):
         return (row(random.choice(self.numbers)) for _ in itertools.count())
-
-
-class Unsteady(Sharded):
-    """Drops other rows in each process."""
-
-    def shard(self, count, index):
-        return Unsteady(self.shards[index::count])
-
-    def __iter__(self):
-        chance = random.Random(os.getpid())
-        return (one for one in super().__iter__() if chance.random() < 0.7)
 
 
 def work():

@@ -9,12 +9,12 @@ import pccl.torch
 import pytest
 import torch
 from frameworks import BATCH, WithLightning, WithTransformers, in_processes
-from streams import Drawn, Plain, Sharded, Shuffled, Unsteady, work
+from streams import Drawn, Plain, Shuffled, sharded, unsteady_rows, work
 
 STEPS = 60
 DATA = {
-    "shards": lambda: Sharded.of(16, 50 * BATCH),
-    "unsteady": lambda: Unsteady.of(16, 30 * BATCH),
+    "shards": lambda: sharded(16, 50 * BATCH),
+    "unsteady": lambda: sharded(16, 30 * BATCH, read=unsteady_rows),
     "plain": lambda: Plain(1000 * BATCH),
     "rows": lambda: list(Plain(100 * BATCH)),
 }
@@ -45,11 +45,12 @@ def test_stream_is_divided(master, tmp_path, kind, options, data, workers):
     assert max(check(results, STEPS, 4 * STEPS * BATCH).values()) == 1
 
 
-@pytest.mark.parametrize(("data", "most_reads"), [("rows", 3), ("shards", 1)])
-def test_limit_of_batches_counts_for_the_run(master, tmp_path, data, most_reads):
+@pytest.mark.parametrize("data", ["rows", "shards"])
+def test_limit_of_batches_counts_for_the_run(master, tmp_path, data):
+    """Lightning begins its loader again in each epoch."""
     options = {"max_steps": -1, "max_epochs": 3, "limit_train_batches": 30}
     results = in_processes(2, train, WithLightning, tmp_path, {"master": master, "min_peers": 2}, data, options)
-    assert set(check(results, 90, 90 * BATCH).values()) == {most_reads}
+    assert set(check(results, 90, 90 * BATCH).values()) == {3}
 
 
 def resume_own_stream(number, kind, folder, settings, steps, resume):

@@ -2,19 +2,23 @@
 
 import collections
 import itertools
+import random
 import threading
 import types
 
+import pccl
 import pytest
 import torch
 from pccl import PCCLError
 from pccl.torch import Participant
-from pccl.torch._loop._streams._choice import open_stream
 from pccl.torch._loop._streams._loans import key_of
+from pccl.torch._loop._streams._stream import Stream
 from pccl.torch._trainer._readers import Readers
-from streams import Plain, Sharded, Shuffled, row, work
+from streams import Plain, Shuffled, row, sharded, work
 from torch.utils.data import DataLoader, IterableDataset
 from world import all_at_once, await_newcomer
+
+FORK = {"multiprocessing_context": "fork"}
 
 
 class Program:
@@ -76,7 +80,7 @@ def together(master, programs, loop=None):
 @pytest.mark.parametrize("accumulation", [{}, {"accumulation": 2}], ids=str)
 def test_each_shard_has_one_reader(master, loading, accumulation):
     steps = 100 // accumulation.get("accumulation", 1)
-    programs = [Program(Sharded.of(16, 26), loading=loading, max_steps=steps, **accumulation) for _ in range(2)]
+    programs = [Program(sharded(16, 26), loading=loading, max_steps=steps, **accumulation) for _ in range(2)]
     reads = together(master, programs)
     assert set(reads.values()) == {1} and len(reads) > 390
     assert {number // 26 for number in programs[0].read}.isdisjoint(number // 26 for number in programs[1].read)
@@ -84,11 +88,11 @@ def test_each_shard_has_one_reader(master, loading, accumulation):
 
 
 def test_next_pass_follows_the_whole_first_one(master):
-    reads = together(master, [Program(Sharded.of(8, 24), max_steps=120) for _ in range(3)])
+    reads = together(master, [Program(sharded(8, 24), max_steps=120) for _ in range(3)])
     assert len(reads) == 192 and set(reads.values()) == {2, 3} and reads.total() == 480
 
 
-@pytest.mark.parametrize("make", [lambda: Plain(400), lambda: Sharded.of(4, 100)])
+@pytest.mark.parametrize("make", [lambda: Plain(400), lambda: sharded(4, 100)])
 def test_other_streams_are_divided_by_position(master, make):
     assert together(master, [Program(make(), max_steps=150) for _ in range(2)]) == collections.Counter([*range(400), *range(200)])
 
@@ -100,7 +104,7 @@ def test_stream_that_shuffles_itself_has_one_order(master):
 @pytest.mark.parametrize(("rows", "loading"), [([0] * 8, {}), ([1, 1, 1] + [0] * 5, {"drop_last": True})])
 def test_shards_without_a_batch_are_refused(master, rows, loading):
     with pytest.raises(ValueError, match="has no batches"):
-        Program(Sharded([range(count) for count in rows]), loading=loading, max_steps=5).train(master)
+        Program(sharded(8, rows), loading=loading, max_steps=5).train(master)
 
 
 def test_list_of_all_shards_is_refused(master):
@@ -108,10 +112,10 @@ def test_list_of_all_shards_is_refused(master):
         Program(max_steps=5).train(master, lambda program: list(program.peer.shards(range(3))))
 
 
-def test_resume_with_another_stream_warns(master, tmp_path):
+def test_resume_with_another_stream_stops(master, tmp_path):
     Program(Plain(800), max_steps=20, checkpoint_dir=tmp_path).train(master)
     second = Program(Plain(800, 1), max_steps=40, checkpoint_dir=tmp_path)
-    with pytest.warns(UserWarning, match="differs from that of its checkpoint: the first batch"):
+    with pytest.raises(ValueError, match="another stream: the first batch.*PCCL_OLD_RUN"):
         second.train(master)
 
 
@@ -133,7 +137,7 @@ def test_own_stream_resumes_at_its_place(master, tmp_path):
 
 def test_wrapper_of_shards_keeps_its_filter(master):
     class Even(IterableDataset):
-        inner = Sharded.of(8, 100)
+        inner = sharded(8, 100)
 
         def __getattr__(self, name):
             return getattr(self.inner, name)
@@ -142,6 +146,10 @@ def test_wrapper_of_shards_keeps_its_filter(master):
             return (one for one in self.inner if one["labels"] % 2 == 0)
 
     assert Program(Even(), max_steps=50).train(master).read == list(range(0, 400, 2))
+
+
+def stream_of(loader, calls=None, readers=None):
+    return Stream(loader, calls, readers or Readers(), is_common=True, batches=None)
 
 
 class Tokens(IterableDataset):
@@ -154,8 +162,8 @@ class Tokens(IterableDataset):
 
 
 def test_batches_of_other_tokens_differ():
-    own, same, other = (open_stream(DataLoader(Tokens(seed), 32), None, Readers(), is_common=True) for seed in (0, 0, 1))
-    assert not own.difference(same.samples) and "the first batch is not the same" in own.difference(other.samples)
+    own, same, other = (stream_of(DataLoader(Tokens(seed), 32)) for seed in (0, 0, 1))
+    assert not own.adopt(same.describe()) and "the first batch is not the same" in own.adopt(other.describe())
 
 
 class Noise(Tokens):
@@ -166,8 +174,8 @@ class Noise(Tokens):
 
 def test_large_batches_of_other_floats_differ():
     loaders = [DataLoader(Noise(seed), 1024) for seed in (0, 0, 1)]
-    own, same, other = (open_stream(loader, None, Readers(), is_common=True) for loader in loaders)
-    assert not own.difference(same.samples) and "is not the same" in own.difference(other.samples)
+    own, same, other = map(stream_of, loaders)
+    assert not own.adopt(same.describe()) and "is not the same" in own.adopt(other.describe())
 
 
 def test_process_keeps_a_stream_that_cannot_be_compared():
@@ -176,7 +184,8 @@ def test_process_keeps_a_stream_that_cannot_be_compared():
             return 1, 2
 
     loader = DataLoader(Plain(100), 4, collate_fn=lambda rows: types.SimpleNamespace(first=int(rows[0]["labels"])))
-    source = open_stream(loader, None, Second(), is_common=True).source
+    source = stream_of(loader, readers=Second())
+    source.follow(0, 0, seed=0)
     assert [source.load(place).first for place in range(3)] == [0, 4, 8]
 
 
@@ -189,9 +198,9 @@ def test_key_has_the_order_of_shards_and_not_their_folder(make):
 @pytest.mark.parametrize("position", [4, 20, 40])
 def test_shard_that_is_lent_again_continues_at_the_run_s_position(position):
     loans = [(0, 20)]
-    status = types.SimpleNamespace(world_size=1, seed=0)
-    calls = types.SimpleNamespace(take_shards=lambda *_: loans, report=lambda _: None, status=status)
-    source = open_stream(DataLoader(Sharded.of(8, 100), 4), calls, Readers(), is_common=True).source
+    calls = types.SimpleNamespace(take_shards=lambda *_: (loans, True), report=lambda _: None)
+    source = stream_of(DataLoader(sharded(8, 100), 4), calls)
+    source.follow(0, 0, seed=0)
     assert source.is_ready() and source.load(0)["labels"][0] == 20
     loans[:] = [(0, position)]
     assert source.is_ready() and source.load(0)["labels"][0] == position
@@ -221,7 +230,7 @@ def join_late(master, first, second, loop=None):
     return next(iter(errors), None)
 
 
-@pytest.mark.parametrize("make", [lambda first: Plain(4000, first), lambda first: Sharded.of(16, 250, first)])
+@pytest.mark.parametrize("make", [lambda first: Plain(4000, first), lambda first: sharded(16, 250, first)])
 def test_other_stream_is_refused(master, make):
     error = join_late(master, Program(make(0), max_steps=600), second := Program(make(1), max_steps=600))
     assert "its data differ from a member's" in str(error) and not second.read
@@ -234,13 +243,13 @@ def test_shard_of_a_lost_machine_returns(master):
         if len(program.read) >= 300:
             raise InterruptedError
 
-    first, second = Program(Sharded.of(8, 400), max_steps=800), Program(Sharded.of(8, 400), fail, max_steps=800)
+    first, second = Program(sharded(8, 400), max_steps=800), Program(sharded(8, 400), fail, max_steps=800)
     assert isinstance(join_late(master, first, second), InterruptedError)
     assert second.read[0] % 400 == 0 and set(first.read + second.read) == set(range(3200))
     assert len(first.read) == len(set(first.read)) and set(first.read) & set(second.read) < set(second.read)
 
 
-@pytest.mark.parametrize("make", [lambda: Plain(800), lambda: Sharded.of(8, 100)])
+@pytest.mark.parametrize("make", [lambda: Plain(800), lambda: sharded(8, 100)])
 def test_checkpoint_keeps_the_place_in_the_stream(master, tmp_path, make):
     first = Program(make(), max_steps=60, checkpoint_dir=tmp_path).train(master)
     second = Program(make(), max_steps=200, checkpoint_dir=tmp_path).train(master)
@@ -303,7 +312,8 @@ def test_one_of_two_founders_with_the_same_batches_stops(master):
     [
         ({"max_steps": 0}, "max_steps is 0"),
         ({"max_steps": 5, "total_steps": 5}, "both max_steps and total_steps"),
-        ({"epochs": 1, "loader": DataLoader(Plain(9))}, "without a length has no epochs"),
+        ({"epochs": 1.5, "loader": DataLoader(Plain(9))}, "Pass a whole number"),
+        ({"epochs": 1, "loader": DataLoader(Plain(9)), "vary_data": False}, "no common end of a pass"),
         ({"max_steps": 5, "loader": DataLoader(Plain(0))}, "has no batches"),
     ],
 )
@@ -338,3 +348,72 @@ def test_break_at_the_last_step_gives_one_model(master, settings):
 
     reads = together(master, [Program(list(Plain(400)), **settings) for _ in range(2)], loop)
     assert 4 * 240 <= reads.total() <= 4 * 270
+
+
+@pytest.mark.parametrize("shards", [4, 16])
+def test_loop_can_go_on_after_an_error_of_its_loader(master, shards):
+    failures = [OSError("the connection was reset")]
+
+    def collate(rows):
+        if rows[0]["labels"] == 12 and failures:
+            raise failures.pop()
+        return torch.utils.data.default_collate(rows)
+
+    def loop(program):
+        with pytest.raises(OSError, match="was reset"):
+            program.over_batches()
+        program.over_batches()
+
+    program = Program(sharded(shards, 400 // shards), loading={"collate_fn": collate}, max_steps=20)
+    assert program.train(master, loop).read == list(range(80))
+
+
+def test_seed_of_the_program_decides_the_order():
+    def read_with(seed):
+        torch.manual_seed(seed)
+        with pccl.MasterNode("127.0.0.1:0") as node:
+            node.run()
+            return Program(Shuffled(400), max_steps=5).train(node.join_string).read
+
+    assert read_with(1) == read_with(1) != read_with(2)
+
+
+def test_other_number_of_workers_is_refused_by_position(master):
+    first, second = (Program(Plain(4000), loading=loading, max_steps=600) for loading in ({}, {"num_workers": 1, **FORK}))
+    assert "num_workers" in str(join_late(master, first, second)) and not second.read
+
+
+def test_stream_that_differs_later_is_refused(master):
+    class Gapped(Plain):
+        def __iter__(self):
+            return (row(number) for number in self.numbers if number != 20)
+
+    error = join_late(master, Program(Plain(8000), max_steps=1000), Program(Gapped(8000), max_steps=1000))
+    assert "differs from a member's" in str(error)
+
+
+def test_stream_with_an_unseeded_generator_is_not_refused(master):
+    class Unseeded(Plain):
+        def __iter__(self):
+            chance = random.Random()
+            return (row(chance.randrange(10**6)) for _ in self.numbers)
+
+    assert together(master, [Program(Unseeded(200), epochs=2) for _ in range(2)]).total() == 400
+
+
+@pytest.mark.parametrize("make", [lambda: Plain(400), lambda: sharded(10, 40)])
+@pytest.mark.parametrize("step", [30, 130])
+def test_run_from_a_checkpoint_without_pccl_reads_the_rest_of_its_pass(master, make, step):
+    program = Program(make(), max_steps=300)
+    program.peer = Participant(program.model, optimizer=program.optimizer, master=master, **program.settings)
+    program.peer.join(step)
+    program.over_batches()
+    program.peer.finish()
+    assert program.read == (3 * list(range(400)))[4 * step :]
+
+
+@pytest.mark.parametrize("make", [lambda: Plain(80), lambda: sharded(10, 8)])
+def test_finished_passes_stay_finished_and_more_continue(master, tmp_path, make):
+    programs = [Program(make(), epochs=epochs, checkpoint_dir=tmp_path).train(master) for epochs in (2, 2, 3)]
+    assert [program.read for program in programs] == [2 * list(range(80)), [], list(range(80))]
+    assert [program.peer.steps for program in programs] == [40, 40, 60]

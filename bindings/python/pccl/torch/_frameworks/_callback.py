@@ -11,13 +11,12 @@ from ..._arguments import flag
 from .._base import _launcher
 from .._base._termination import shield_forked_workers
 from .._checkpoint._autosaves._autosave_folder import AutosaveFolder
-from .._loop._data_order import length_of
+from .._loop._data_order import is_stream, length_of
 from .._loop._loop_state import Framework, Loop
 from .._loop._participant import Participant, check_method, loop_of
 from .._loop._parts import Parts
 from .._loop._saves._clock_saves import ClockSaves
 from .._loop._saves._framework_saves import Saves
-from .._loop._streams._choice import is_stream
 from .._trainer._calls import can_continue, end_if_left
 from .._trainer._methods import AutoDiLoCo
 from .._trainer._trainer import Trainer, TrainerStatus
@@ -81,15 +80,15 @@ class Callback:
         self._replayer = Replayer()
         return Participant(self._method, model, _framework=self._framework, **{**program, **self.settings})
 
-    def _choose_sharing(self, loaders: list[Any], has_steps: bool, is_possible: bool = True) -> None:
+    def _choose_sharing(self, loaders: list[Any], has_end: bool, is_possible: bool = True) -> None:
         """Decides whether this training shares its epochs, unless the program has decided that.
 
-        `has_steps` says that a number of steps bounds the training.
+        `has_end` says that the run can end the training although its loader has no length.
         `is_possible` is false if the framework's own settings prevent the sharing."""
         if not self._chooses_sharing:
             return
         data = getattr(loaders[0], "dataset", None) if len(loaders) == 1 else None
-        has_length = length_of(data) is not None or (has_steps and len(loaders) == 1 and is_stream(loaders[0]))
+        has_length = length_of(data) is not None or (has_end and len(loaders) == 1 and is_stream(loaders[0]))
         self._shares_epochs = is_possible and has_length
 
     def _join_run(self, step: int, batches_per_step: int, write: Callable[[str], str]) -> Saves:

@@ -53,6 +53,11 @@ def base_loader(loader: Any) -> Any:
     return getattr(loader, "base_dataloader", loader)
 
 
+def is_stream(loader: Any) -> bool:
+    base = base_loader(loader)
+    return isinstance(base, DataLoader) and isinstance(base.dataset, IterableDataset)
+
+
 def batch_samples(loader: Any) -> float:
     """Returns the mean number of samples per batch in this process, or 0 if the loader does not reveal it."""
     loader = base_loader(loader)
@@ -307,17 +312,17 @@ class DataOrder:
             return
         if not stream and restores_place(loader):
             return
-        is_stream = isinstance(loader.dataset, IterableDataset)
-        self._name = "dataset" if is_stream else "sampler" if loader.batch_sampler is None else "batch_sampler"
+        is_iterable = isinstance(loader.dataset, IterableDataset)
+        self._name = "dataset" if is_iterable else "sampler" if loader.batch_sampler is None else "batch_sampler"
         source = getattr(loader, self._name)
-        per_batch = loader.batch_size or (1 if is_stream else getattr(source, "batch_size", None) or 0)
+        per_batch = loader.batch_size or (1 if is_iterable else getattr(source, "batch_size", None) or 0)
         if issubclass(type(source), _Proxy):
             turn = source._pccl_turn
         else:
-            turn = _StreamTurn(source, per_batch) if is_stream else _SamplerTurn(source)
+            turn = _StreamTurn(source, per_batch) if is_iterable else _SamplerTurn(source)
             self._install(_proxy_of(turn))
         self.turn = turn
-        turn.start = 0.0 if is_stream else stream * _GOLDEN % 1
+        turn.start = 0.0 if is_iterable else stream * _GOLDEN % 1
         turn.per_step = per_step
         turn.was_read = False
         if not isinstance(turn, _SamplerTurn):

@@ -12,6 +12,7 @@ from typing import Any
 
 import torch
 
+from ..._pccl import StepReport
 from ..._serving import _tell
 from .._base._launcher import old_run, refusal
 from .._checkpoint._directory._snapshot import set_aside
@@ -31,7 +32,6 @@ from ._repetition import Repetition
 from ._restore import Plan, epoch_after_return
 from ._samples import Samples, differing_field, read_samples
 from ._streams._loans import Loans, key_of, lent_items
-from ._streams._skipping import Skipping
 
 
 class EpochLoop(Loop):
@@ -57,9 +57,10 @@ class EpochLoop(Loop):
         self._samples: Samples = {}
         program.add("data", Scope.RUN, lambda: {"subsets": me._data_seen["subsets"], "samples": me._samples})
         if stream := self._shared.stream:
-            program.add("stream_seen", Scope.PEER, lambda: json.dumps(stream.samples))
-            if isinstance(source := stream.source, Skipping):
-                program.add("own_place", Scope.PEER, lambda: source.own_place, source.resume_at)
+            program.add("stream_seen", Scope.PEER, lambda: json.dumps(stream.describe()))
+            program.add("run's stream", Scope.RUN, lambda: json.dumps(stream.describe()))
+            if not self._data.varies:
+                program.add("own_place", Scope.PEER, lambda: stream.own_place, lambda place: setattr(stream, "own_place", place))
         program.add("data_seen", Scope.PEER, lambda: json.dumps(me._data_seen))
         self._repetition: Repetition | None = None
         self._check: ProgressCheck | None = None
@@ -93,13 +94,14 @@ class EpochLoop(Loop):
         cause = ""
         if self._data.varies and (other := self._received.parts.get("data")):
             cause = difference_of_subsets(self._data_seen, other)
-            if not cause and self._shared.stream:
-                cause = self._shared.stream.difference(other["samples"])
             if not cause and (field := differing_field(self._samples, other["samples"])):
                 cause = (
                     f"{field} has other values at the same indices. Copy the same data to each machine, sort lists of files and "
                     "labels, and seed splits"
                 )
+        if (stream := self._shared.stream) and self._data.varies:
+            if sent := self._readers.of_first(lambda: self._received.parts.get("run's stream")):
+                cause = stream.adopt(json.loads(sent)) or cause
         if cause := self._readers.gather(cause)[0]:
             raise refusal(
                 ValueError(
@@ -116,6 +118,15 @@ class EpochLoop(Loop):
     def position(self) -> Position:
         return Position(self._shared.position, self._shared.position, self._steps, self._shared.epoch, self._life.is_open)
 
+    @property
+    def done(self) -> bool:
+        return super().done or self._shared.has_all_passes
+
+    def finish(self, is_early_stop: bool, before_average: Callable[[], None]) -> None:
+        if self._shared.has_all_passes and not super().done:
+            self._calls.report(StepReport(stop_cause=StopCause.EARLY_STOP))
+        super().finish(is_early_stop, before_average)
+
     def report(self, event: Event | StopCause | None) -> None:
         if event is Event.NEXT_EPOCH:
             self._begin_next_epoch()
@@ -126,6 +137,7 @@ class EpochLoop(Loop):
             self._pacer.between_epochs(is_top=not self._stepping)
         elif event is Event.AFTER_BATCHES:
             self._pacer.end_batches()
+            self._shared.end_batches()
             # The step count catches up here, because the epoch can have ended without a step. If the program has batches
             # that no step has used yet, it will make one more step instead.
             if self._life.in_run and not self._shared.has_open_step:
@@ -149,6 +161,7 @@ class EpochLoop(Loop):
         self._shared.assume(saved)
         self._shared.epoch = saved["epoch"]
         self._shared.position = saved["position"]
+        self._shared.learn_epochs(saved)
         self._total_steps = self._shared.total_steps
         self.report(Event.OWE if saved.get("is_open") else Event.ENTER)
         super()._load(parts)
@@ -168,9 +181,7 @@ class EpochLoop(Loop):
         if not self._data_seen:
             loader = base_loader(self._shared.loader)
             self._data_seen = describe_data(loader)
-            if self._shared.stream:
-                self._samples = self._shared.stream.samples
-            elif self._data.varies and self._readers.place()[0] == 0:
+            if not self._shared.stream and self._data.varies and self._readers.place()[0] == 0:
                 self._samples = read_samples(loader)
             self._shared.compare_processes(self._data_seen)
         return hash_of(self._data_seen)
@@ -179,8 +190,11 @@ class EpochLoop(Loop):
         self._hash_data()
         saved = json.loads(self._loaded.get("data_seen", "{}"))
         cause = change_since(self._data_seen, saved) if saved else ""
-        if self._shared.stream and "stream_seen" in self._loaded:
-            cause = cause or self._shared.stream.difference(json.loads(self._loaded["stream_seen"]))
+        if (stream := self._shared.stream) and "stream_seen" in self._loaded:
+            cause = stream.adopt(json.loads(self._loaded["stream_seen"]), self._shared.position) or cause
+            if cause and old_run() != "load":
+                advice = "Set PCCL_OLD_RUN=ignore to begin again, or PCCL_OLD_RUN=load to continue at the same position"
+                raise refusal(ValueError(f"the checkpoint is of another stream: {cause}. {advice}"))
         if cause:
             if self._saved.get("position", 0) >= self._shared.length and old_run() != "load":
                 advice = "Choose another directory to train on the new data, or set PCCL_OLD_RUN=load to keep the old model"
@@ -203,7 +217,7 @@ class EpochLoop(Loop):
         if self._life.owes_epoch and self._shared.position >= self.length:
             return self._pacer.recount()
         self.report(Event.ENTER)
-        self._shared.position = count
+        self._shared.move_to(count, self._method.status.epoch)
         self._shared.epoch = self._shared.run_epoch
         self._steps = self._shared.step_after(self._shared.total_steps)
 
@@ -213,7 +227,7 @@ class EpochLoop(Loop):
         A validation that the member has yet to make counts only if the newcomer needs it for the shared objects or the best
         model."""
         self._shared.lengthen(self._received.parts.get("length") or 0)
-        run = Position(count, count, epoch=self._shared.epoch_at(count))
+        run = Position(count, count, epoch=self._shared.epoch_of(count, self._method.status.epoch))
         if (sent := self._received.parts.get("run's epochs")) is None:
             return run, None
         validates = self._stepping.validates_at_join if self._stepping else bool(self._registered.shared)
@@ -230,7 +244,8 @@ class EpochLoop(Loop):
             if sent["has_other_rate"] and not self._schedules.has_other_rate():
                 self._pacer.expect_other_rate()
             source = self._take_schedule()
-        shared.position = count
+        shared.learn_epochs(self._received.parts.get("run's epochs", {}))
+        shared.move_to(count, self._method.status.epoch)
         shared.seed = self._method.status.seed
         shared.before_first_batch = self._data.set_random
         self._enter(plan.epoch, source or self._describe(self._steps))
@@ -371,6 +386,7 @@ class EpochLoop(Loop):
         # After a move to another epoch, the schedulers are at the run's step already. This offsets the 1 that the caller adds.
         self._steps -= self._shared.epoch != epoch
         if self._shared.has_epoch_ended:
+            self._shared.end_batches()
             self.report(Event.EPOCH_ENDS)
         return status, self._shared.step_after(self._steps)
 
@@ -384,7 +400,7 @@ class EpochLoop(Loop):
         while True:
             shared.seed = status.seed
             if status.left or status.run_finished:
-                shared.position = status.inner_steps
+                shared.move_to(status.inner_steps, status.epoch)
                 return status
             has_batch = shared.take()
             if shared.is_elsewhere and not shared.is_overtaken:

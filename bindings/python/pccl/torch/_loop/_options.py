@@ -10,13 +10,17 @@ from typing import Any
 from ..._arguments import flag, integer, optional_path, shown
 from .._base._launcher import of_sharing
 from .._model._schedules._step_rates import can_scale
-from ._data_order import length_of
+from ._data_order import is_stream, length_of
 
 MOST_BATCHES = 65535
 """The largest number of accumulated batches per step that a run can divide among its machines."""
 
 ENDLESS = 1 << 32
-"""The number of batches in the only epoch of a loader without a length."""
+"""The number of batches in an epoch of a loader without a length, unless a pass over its stream ends before."""
+
+UNKNOWN_LENGTH = ENDLESS // 2
+"""The number of batches in a run that only a number of passes over a stream ends. That number is added, so that runs with other
+numbers have other lengths."""
 
 
 def length_of_run(steps: int, per_step: int, batches: int | None) -> dict[str, Any]:
@@ -26,6 +30,13 @@ def length_of_run(steps: int, per_step: int, batches: int | None) -> dict[str, A
     if batches is None:
         return {"epochs": steps * per_step / ENDLESS, "_epoch_batches": ENDLESS}
     return {"epochs": steps / max(1, math.ceil(batches / per_step))}
+
+
+def length_of_passes(passes: float) -> dict[str, Any]:
+    """Returns the arguments of `Participant` for a run of so many passes over a stream without a length."""
+    if passes != int(passes) or passes >= UNKNOWN_LENGTH // 2:
+        raise ValueError(f"invalid argument: epochs is {passes}, and the stream has no length. Pass a whole number, or max_steps")
+    return length_of_run(UNKNOWN_LENGTH + int(passes), 1, None) | {"_most_passes": int(passes)}
 
 
 def _with_epochs(given: dict[str, Any]) -> dict[str, Any]:
@@ -86,6 +97,8 @@ class Options:
     epochs: float | None
     epoch_batches: int | None
     """The number of batches in an epoch, if that is not the loader's length."""
+    most_passes: int | None
+    """The number of passes over a stream without a length after which the run ends."""
     max_steps: int | None
     has_loader: bool
     scale_lr: bool
@@ -121,6 +134,9 @@ class Options:
             raise ValueError("invalid argument: sites with different_data cannot share epochs or max_steps. Pass total_steps")
         if epochs is not None:
             check_epochs(epochs, given["total_steps"], loaders)
+            if given["_epoch_batches"] is None and is_stream(loaders[0]) and length_of(loaders[0]) is None:
+                given = given | length_of_passes(epochs)
+                epochs = given["epochs"]
         can_scale_rate = epochs is not None and bool(optimizers)
         scale_lr = can_scale_rate if given["scale_lr"] is None else flag(given["scale_lr"], "scale_lr")
         if scale_lr:
@@ -139,6 +155,7 @@ class Options:
             loaders=loaders,
             epochs=epochs,
             epoch_batches=given["_epoch_batches"],
+            most_passes=given["_most_passes"],
             max_steps=given["max_steps"],
             has_loader=has_loader,
             scale_lr=scale_lr,

@@ -40,6 +40,7 @@ from .._trainer._trainer import Trainer, TrainerStatus, call_with_additions
 from ._accumulation import Accumulation, obstacle_in
 from ._average_watch import AverageWatch
 from ._data_order import length_of
+from ._data_order import is_stream
 from ._data_place import DataPlace
 from ._device_losses import DeviceLosses
 from ._epoch_loop import EpochLoop
@@ -53,7 +54,6 @@ from ._peer_state import PeerState
 from ._registered import Registered
 from ._saves._directory_saves import Autosave
 from ._shared_epochs import SharedEpochs
-from ._streams._choice import is_stream
 from ._streams._same_batches import SameBatches
 
 _PUBLISH_EVERY_S = 1.0
@@ -162,6 +162,7 @@ class Participant:
         different_data: bool = False,
         _framework: Framework | None = None,
         _epoch_batches: int | None = None,
+        _most_passes: int | None = None,
         **settings: Any,
     ) -> None:
         given = dict(locals())
@@ -531,7 +532,7 @@ class Participant:
             "pccl/blocked_s": status.blocked_s,
             "pccl/bytes_sent": status.tx_bytes,
         } | {f"pccl/{name}": getattr(status, name) for name in names if isinstance(self._loop, EpochLoop)}
-        # A run counts the batches of a stream, and the passes over it are no epochs.
+        # A run counts the batches of a stream, and does not know how many a pass has.
         if (shared := self._loop_parts.shared) and shared.stream:
             metrics["pccl/batches_per_s"] = metrics.pop("pccl/samples_per_s")
             del metrics["pccl/epoch"]

@@ -22,11 +22,12 @@ from .._trainer._readers import Readers
 from .._trainer._status import TrainerStatus
 from ._accumulation import Accumulation
 from ._data_check import difference
-from ._data_order import length_of
+from ._data_order import is_stream, length_of
+from ._epoch_bounds import EpochBounds, PassBounds
 from ._epoch_order import EpochOrder
-from ._options import ENDLESS, Options
+from ._options import ENDLESS, UNKNOWN_LENGTH, Options
 from ._prefetch import Prefetcher, on_device
-from ._streams._choice import Stream, is_stream, open_stream
+from ._streams._stream import Stream
 from ._wrapped_loader import WrappedLoader
 
 
@@ -48,10 +49,15 @@ class SharedEpochs:
         """The source of the batches if the loader has a stream. The run then counts batches, as those of a range."""
         self._given = given
         if is_stream(given):
-            if (batches := options.epoch_batches or length_of(given)) is None:
-                raise of_sharing(ValueError("invalid argument: a stream without a length has no epochs. Give the run max_steps"))
-            self.stream = open_stream(given, calls, readers, is_common=options.vary_data)
+            batches = options.epoch_batches or length_of(given)
+            assert batches is not None
+            self.stream = Stream(given, calls, readers, options.vary_data, None if batches == ENDLESS else batches)
+            if options.most_passes and not self.stream.ends_epochs and options.epochs >= UNKNOWN_LENGTH / ENDLESS:
+                raise of_sharing(ValueError("invalid argument: this stream has no common end of a pass. Give the run max_steps"))
             given = range(batches)
+        self.has_passes = bool(self.stream and self.stream.ends_epochs)
+        """Whether each epoch is a pass over a stream, so that nobody knows its length before it has ended."""
+        self._most_passes = options.most_passes if self.has_passes and options.most_passes else math.inf
         self._wrapper = WrappedLoader(given)
         self._has_max_steps = options.max_steps is not None
         self._counts_steps = not options.has_loader and not options.stated_batches
@@ -64,6 +70,7 @@ class SharedEpochs:
         place = (0, 1) if isinstance(given, range) else readers.place()
         order = EpochOrder(loader, *place, readers.gather, options.epoch_batches)
         self._order = order
+        self._bounds = PassBounds() if self.has_passes else EpochBounds(order.places)
         self._prefetcher = Prefetcher(loader)
         self.length = max(1, round(options.epochs * order.places))
         """The length of the run: the number of samples in all its epochs together."""
@@ -71,7 +78,7 @@ class SharedEpochs:
             samples=order.places,
             total=self.length,
             batch=order.per_take,
-            seed=order.own_seed,
+            seed=self.stream.own_seed if self.stream else order.own_seed,
             length=order.length,
             order=order.fingerprint,
             shuffle=order.shuffle,
@@ -92,6 +99,8 @@ class SharedEpochs:
         self._ranges: tuple[list[tuple[int, int]], ...] = [], []
         """The (start, count) ranges in the run's sample order from which `_taken` and `_upcoming` were computed."""
         self._has_loaded = False
+        self._reported_step = 0
+        """The value of `per_step` that the C++ trainer has for the ends of passes."""
         self.before_first_batch: Callable[[], None] = lambda: None
         self.per_step = 1
         """The number of batches per optimizer step on a single machine, as the program has declared it or as it was observed."""
@@ -137,11 +146,49 @@ class SharedEpochs:
         return self.epoch_at(self.position)
 
     def epoch_at(self, position: int) -> int:
-        return math.ceil(self._epochs) if position >= self.length else position // self._order.places
+        if position < self.length:
+            return self._bounds.epoch_at(position)
+        if not self.has_passes:
+            return math.ceil(self._epochs)
+        last = self._bounds.epoch_at(position)
+        return last + (self.begin_of(last) < self.length)
+
+    def epoch_of(self, position: int, epoch: float) -> int:
+        """Returns the epoch of a position to which this peer has not moved yet. `epoch` is as in `move_to`."""
+        if not self.has_passes:
+            return self.epoch_at(position)
+        return math.ceil(epoch) if position >= self.length else int(epoch)
+
+    def begin_of(self, epoch: int) -> int:
+        return self._bounds.begin_of(epoch)
+
+    def first_step_of(self, epoch: int) -> int:
+        """Returns the number of steps before that epoch."""
+        return -(-self.begin_of(epoch) // self.per_step) if self.has_passes else epoch * self.epoch_steps
+
+    def move_to(self, position: int, epoch: float) -> None:
+        """Takes the run's position, and the field `epoch` of the status that has it."""
+        self.position = position
+        self._bounds.note(position, epoch)
+
+    def learn_epochs(self, other: dict[str, Any]) -> None:
+        """Takes the beginnings of epochs from `other`, a result of `describe`."""
+        for number, begin in other.get("begins", []):
+            self._bounds.note(begin, number)
+
+    @property
+    def has_all_passes(self) -> bool:
+        """Returns whether the run has made all its passes. Its length is only a limit then, which it need not have reached."""
+        return self._bounds.epoch_at(self.position) >= self._most_passes
+
+    @property
+    def has_whole_epoch(self) -> bool:
+        """Returns whether the run has trained on all of the program's epoch, which the run's end can otherwise cut short."""
+        return self.position >= self.begin_of(self.epoch + 1)
 
     @property
     def has_epoch_ended(self) -> bool:
-        return self.run_epoch > self.epoch or self.position >= self.length or self.is_overtaken
+        return self.run_epoch > self.epoch or self.position >= self.length or self.is_overtaken or self.has_all_passes
 
     @property
     def has_missed_epoch(self) -> bool:
@@ -157,11 +204,12 @@ class SharedEpochs:
         """Returns whether the run is in another epoch than the program.
 
         It then has neither batches of the program's epoch nor the model from that epoch's end."""
-        return self.has_gone_back or min(self.position, self.length) > (self.epoch + 1) * self._order.places
+        position = min(self.position, self.length)
+        return self.has_gone_back or position > self.begin_of(self.epoch + 1) or self._bounds.epoch_at(position) > self.epoch + 1
 
     @property
     def is_between_epochs(self) -> bool:
-        return self.position > 0 and self.position % self._order.places == 0
+        return self.position > 0 and self.position == self.begin_of(self._bounds.epoch_at(self.position))
 
     def epochs_in(self, places: int) -> float:
         return places / self._order.places
@@ -172,11 +220,16 @@ class SharedEpochs:
 
     @property
     def is_over(self) -> bool:
-        return self.epoch >= self._epochs or self.epoch * self._order.places >= self.length
+        if self.has_passes:
+            return self.epoch >= self._most_passes or self.position >= self.length and self.epoch >= self.run_epoch
+        return self.epoch >= self._epochs or self.begin_of(self.epoch) >= self.length
 
     @property
     def is_last_epoch(self) -> bool:
-        return (self.epoch + 1) * self._order.places >= self.length
+        """A pass of unknown length can be the last one, unless the program counts the passes."""
+        if self.has_passes and self._most_passes != math.inf:
+            return self.epoch + 1 >= self._most_passes
+        return self.begin_of(self.epoch + 1) >= self.length
 
     @property
     def has_open_step(self) -> bool:
@@ -198,11 +251,11 @@ class SharedEpochs:
 
         `before` is the previous count. An epoch's last step is reached only when the epoch has ended, so that a schedule does not
         end while batches are left."""
-        first = self.epoch * self.epoch_steps
-        end = min((self.epoch + 1) * self.epoch_steps, self.total_steps)
+        first = min(self.first_step_of(self.epoch), self.total_steps)
+        end = min(self.first_step_of(self.epoch + 1), self.total_steps)
         if self.has_epoch_ended:
-            return end
-        within = max(0, self.position - self.epoch * self._order.places) // (self._order.per_batch * self.per_step)
+            return min(end, -(-self.position // self.per_step)) if self.has_passes else end
+        within = max(0, self.position - self.begin_of(self.epoch)) // (self._order.per_batch * self.per_step)
         step = min(first + within, end - 1)
         return max((step - step % every for every in self.stops if step - step % every > before), default=step)
 
@@ -275,7 +328,8 @@ class SharedEpochs:
 
     def describe(self) -> dict[str, Any]:
         """Returns this program's progress and the size of its epochs and steps, for newcomers and checkpoints."""
-        sizes = {"batches": self._order.batches, "per_step": self.per_step, "has_short_step": self._has_short_step}
+        sizes: dict[str, Any] = {"batches": self._order.batches, "per_step": self.per_step, "has_short_step": self._has_short_step}
+        sizes |= {"begins": self._bounds.known(self.epoch)} if self.has_passes else {}
         return sizes | {"epoch": self.epoch, "epoch_steps": self.epoch_steps, "position": self.position}
 
     def assume(self, other: dict[str, Any]) -> None:
@@ -296,6 +350,8 @@ class SharedEpochs:
         """Moves to the position that this program would have reached alone after `step` steps, and returns that position."""
         self.epoch, within = divmod(step, self.epoch_steps)
         self.position = self.epoch * self._order.places + within * self.per_step * self._order.per_batch
+        if self.stream:
+            self.stream.start_at(self.position)
         return self.position
 
     def lengthen(self, length: int) -> None:
@@ -330,9 +386,28 @@ class SharedEpochs:
         if hasattr(dataset := self.loader.dataset, "set_epoch"):
             dataset.set_epoch(epoch)
 
+    def _reading(self) -> Stream | None:
+        """Returns the stream, at the program's epoch, unless that has ended."""
+        if self.stream is None or self.has_epoch_ended:
+            return None
+        if self.has_passes and self._reported_step != self.per_step:
+            self._reported_step = self.per_step
+            self._calls.report(StepReport(pass_step_batches=self.per_step))
+        self.stream.follow(self.epoch, self.begin_of(self.epoch), self.seed)
+        return self.stream
+
+    def end_batches(self) -> None:
+        """Call it when the program has no further batch in its epoch."""
+        end = self.begin_of(self.epoch + 1)
+        if self.stream and self.has_passes and self.position == end and not self.has_gone_back:
+            self.stream.check_end(self.begin_of(self.epoch), end)
+
+    def _place_of(self, index: int) -> int:
+        return index if self.has_passes else self.begin_of(self.epoch) + index
+
     def take(self) -> bool:
         """Asks the C++ trainer for samples if none are left, without waiting. Returns whether the program has a next batch."""
-        if self.stream and not self.has_epoch_ended and not self.stream.source.is_ready():
+        if (stream := self._reading()) and not stream.is_ready():
             return False
         while not self._taken and not self.has_epoch_ended and self._receive(*self._calls.take_samples(*self._request())):
             pass
@@ -342,8 +417,8 @@ class SharedEpochs:
         """Waits until the run assigns samples, the epoch ends, or the peer must end, and returns the status.
 
         Call it when `take` has no batch although the epoch has not ended."""
-        if self.stream and not self.stream.source.is_ready():
-            return self.wait_for_shard(self.stream.source.wait)
+        if (stream := self._reading()) and not stream.is_ready():
+            return self.wait_for_shard(stream.wait)
         taken = self._calls.take_samples(*self._request(), waits=True)
         # The seed is read again, because the peer can have joined another run while it waited.
         self.seed = (status := self._calls.status).seed
@@ -356,7 +431,7 @@ class SharedEpochs:
             self._taken.clear()
         wait(returns_samples)
         self.seed = (status := self._calls.status).seed
-        self.position = status.inner_steps
+        self.move_to(status.inner_steps, status.epoch)
         return status
 
     def _request(self) -> tuple[int, int, int]:
@@ -370,21 +445,28 @@ class SharedEpochs:
         shuffle: int,
         batches: int,
         length: int,
+        epoch: float,
     ) -> bool:
         self.lengthen(length)
         self._order.use_shuffle(shuffle)
-        self.position = position
+        self.move_to(position, epoch)
         if taken:
             self._ranges = (taken, upcoming)
             self.accumulation.planned = batches or self.per_step
             self._taken += self._order.indices(self.seed, taken)
             self._upcoming = self._order.indices(self.seed, upcoming)
+            if (stream := self._reading()) and not stream.accepts(self._place_of(self._taken[-1])):
+                self._taken.pop()
+                self._upcoming = []
         return bool(taken)
 
     @property
     def has_more(self) -> bool:
         """Returns whether the batch from the last `load` will probably be followed by another one without a wait."""
-        return bool(self._taken or self._upcoming) and (not self.stream or self.stream.source.is_ready())
+        following = [*self._taken, *self._upcoming][:1]
+        if stream := self._reading():
+            return stream.is_ready() and bool(following) and stream.has(self._place_of(following[0]))
+        return bool(following)
 
     def load(self) -> Any:
         """Loads and returns the next batch that the run has assigned to this peer. `take` must have returned True."""
@@ -392,6 +474,9 @@ class SharedEpochs:
             self._draw_again()
         batch = self._read([*self._taken, *self._upcoming])
         indices = self._taken.popleft()
+        # The run's last batch can also be the last one of a pass, which then ends as an epoch does.
+        if self.has_passes and indices + 1 == self.length and (stream := self._reading()):
+            stream.has(self.length)
         self.batches_of_step += 1
         self.accumulation.note_batch(is_last=not self.has_more)
         self._samples += len(indices) if isinstance(indices, list | tuple) else 1
@@ -404,8 +489,8 @@ class SharedEpochs:
         before()
         if self.stream is None:
             return self._prefetcher.load(plan)
-        source = self.stream.source
-        return on_device(self._given, source.spare() if is_spare else source.load(self.epoch * self._order.places + plan[0]))
+        self._reading()
+        return on_device(self._given, self.stream.spare() if is_spare else self.stream.load(self._place_of(plan[0])))
 
     def _draw_again(self) -> None:
         """Recomputes the indices of the assigned batches before the first one is loaded.
@@ -415,8 +500,11 @@ class SharedEpochs:
             remedy = "Give the loader and its sampler the same length"
             raise wrong_count("samples in an epoch", order.batches * order.per_batch, order.places, remedy)
         self._order.forget()
-        taken, self._upcoming = (self._order.indices(self.seed, one) for one in self._ranges)
-        self._taken = collections.deque(taken or self._taken)
+        if self.stream:
+            self.stream.begin_again()
+        else:
+            taken, self._upcoming = (self._order.indices(self.seed, one) for one in self._ranges)
+            self._taken = collections.deque(taken or self._taken)
         self._has_loaded = True
 
     def spare_batches(self) -> Iterator[Any]:
@@ -433,5 +521,5 @@ class SharedEpochs:
     def close(self) -> None:
         self._prefetcher.close()
         if self.stream:
-            self.stream.source.close()
+            self.stream.close()
         self.accumulation.close()

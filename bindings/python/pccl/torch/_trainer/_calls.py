@@ -18,10 +18,10 @@ from .._model._program_state import Record
 from ._record import Phase, RunFacts
 from ._status import TrainerStatus
 
-Taken = tuple[list[tuple[int, int]], list[tuple[int, int]], int, int, int, int]
+Taken = tuple[list[tuple[int, int]], list[tuple[int, int]], int, int, int, int, float]
 """The result of a request for samples: the ranges (first, count) of sample indices that the program has taken, the ranges that
 will probably follow, the run's count of samples, the id of its shuffle algorithm, the batches of the next step (the status's
-`accumulation`), and the most samples for which a member has asked."""
+`accumulation`), the most samples for which a member has asked, and the status's `epoch`."""
 
 
 class RunCalls(Protocol):
@@ -53,7 +53,7 @@ class LoopCalls(RunCalls, Protocol):
 
     def take_samples(self, epoch: int, most: int, ahead: int, waits: bool = False) -> Taken: ...
 
-    def take_shards(self, count: int, key: int, wanted: int) -> list[tuple[int, int]]: ...
+    def take_shards(self, count: int, key: int, wanted: int) -> tuple[list[tuple[int, int]], bool]: ...
 
     def await_shards(self, count: int, key: int, wanted: int, returns_samples: bool) -> None: ...
 

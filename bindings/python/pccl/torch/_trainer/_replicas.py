@@ -347,7 +347,7 @@ class FollowingReplica(_Replica):
 
     def take_samples(self, epoch: int, most: int, ahead: int, waits: bool = False) -> Taken:
         taken = super().take_samples(epoch, most, ahead, waits)
-        self._status = replace(self._status, inner_steps=taken[2])
+        self._status = replace(self._status, inner_steps=taken[2], epoch=taken[6])
         return taken
 
     def _remember_parameters(self) -> None:

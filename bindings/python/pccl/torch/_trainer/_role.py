@@ -445,10 +445,12 @@ class Role:
             return self._take_ready(lambda: self._library.take_samples(epoch, most, ahead))
         taken: list[Taken] = []
         self._without_step(lambda buffers: taken.append(self._library.take_samples(epoch, most, ahead, buffers)))
-        return (self._of_first_replica(taken) or [([], [], self.status.inner_steps, 0, 0, 0)])[0]
+        return (self._of_first_replica(taken) or [([], [], self.status.inner_steps, 0, 0, 0, self.status.epoch)])[0]
 
-    def take_shards(self, count: int, key: int, wanted: int) -> list[tuple[int, int]]:
-        """Returns the place and the position of each open shard, after it has opened up to `wanted` of this peer's loans."""
+    def take_shards(self, count: int, key: int, wanted: int) -> tuple[list[tuple[int, int]], bool]:
+        """Returns the place and the position of each open shard, after it has opened up to `wanted` of this peer's loans.
+
+        It also returns whether the pass has a free shard."""
         return self._take_ready(lambda: self._library.take_shards(count, key, wanted))
 
     def await_shards(self, count: int, key: int, wanted: int, returns_samples: bool) -> None:

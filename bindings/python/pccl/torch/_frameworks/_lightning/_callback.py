@@ -284,7 +284,7 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
     def _on_new_loaders(self, trainer: Any, load_states: Callable[[], None]) -> None:
         if self.participant is None or not self.participant.in_run:
             # The question about `max_steps` waits for the join, because Lightning's tuner sets that for its own trials.
-            self._choose_sharing(private.loaders_of(trainer), False, allows_sharing(trainer))
+            self._choose_sharing(private.loaders_of(trainer), self._can_count_passes(), allows_sharing(trainer))
         loaders = [] if self._shares_epochs else private.loaders_of(trainer)
         orders = []
         if self.participant is not None and self.participant.in_run:
@@ -298,6 +298,10 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         for order in orders:
             order.note_epoch(trainer.fit_loop.epoch_progress.current.processed)
         load_states()
+
+    def _can_count_passes(self) -> bool:
+        """Returns whether the run can end the passes over a stream. A run that has begun without that goes on without it."""
+        return bool(self.settings.get("vary_data", True)) and all("epochs" in state for state in self._loaded)
 
     def _remove_hook(self, trainer: Any) -> None:
         self._patches.undo()
@@ -355,7 +359,8 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         if any("ModelPruning" in private.kinds_of(one) for one in trainer.callbacks):
             cause = "a run cannot follow ModelPruning, which replaces parameters in the training. Prune before or after `fit`"
             raise refusal(ValueError(cause))
-        self._choose_sharing(private.loaders_of(trainer), _total_steps(trainer) is not None, allows_sharing(trainer))
+        has_end = _total_steps(trainer) is not None or self._can_count_passes()
+        self._choose_sharing(private.loaders_of(trainer), has_end, allows_sharing(trainer))
         per_step = optimizer_steps(trainer)
         total = _total_steps(trainer)
         pace = UpdatePace(self._saved_pace if self._loaded and self._saved_pace else Fraction(per_step))
@@ -377,6 +382,9 @@ class LightningCallback(Callback, _Base):  # type: ignore[misc]
         peer = self.make_participant(pl_module, optimizer=trainer.optimizers, loader=loaders, **length)
         self.participant = peer
         parts = self._loop_parts
+        if parts.shared and parts.shared.has_passes and not self._loaded and 0 < trainer.current_epoch < trainer.max_epochs:
+            cause = "the checkpoint is from a later pass over a stream, and has no state of PCCL that says where the passes began"
+            raise refusal(ValueError(f"{cause}. Load only its model, or set max_steps and max_epochs=-1"))
         self._run_best = None if self.settings.get("different_data") else Best(trainer, self._is_sharded) or None
         facts = trainer, peer, self._loop, parts, self._missed_epochs, pace
         self._run_follower = Feed(*facts, lambda: self._finish_if_over(trainer)) if parts.shared else Follower(*facts)

@@ -14,7 +14,7 @@ from typing import Any
 from ..._base._launcher import ended_epoch_early, of_sharing, refusal
 from ..._loop._life import Event
 from ..._loop._loop_state import Loop
-from ..._loop._options import length_of_run
+from ..._loop._options import length_of_passes, length_of_run
 from ..._loop._participant import Participant
 from ..._loop._parts import Best, Parts, Stepping
 from .._patches import Applied
@@ -31,7 +31,7 @@ def _obstacle(trainer: Any, is_endless: bool) -> str:
     """Returns the setting of the Trainer with which peers cannot share an epoch and its remedy, or an empty string."""
     varies = any(hasattr(one, "get_accumulate_grad_batches") for one in trainer.callbacks)
     obstacles = {
-        "a run without an end. Set max_steps, or max_epochs if the data have a length": is_endless,
+        "a run without an end. Set max_steps or max_epochs": is_endless,
         "reload_dataloaders_every_n_epochs. Give the data set a set_epoch instead": trainer.reload_dataloaders_every_n_epochs,
         "dataloader_iter. Let training_step take a batch": private.passes_iterator(trainer),
         "a changing accumulation. Fix its size": varies,
@@ -46,12 +46,16 @@ def allows_sharing(trainer: Any) -> bool:
 
 def shared_length(trainer: Any, total_steps: int | None) -> dict[str, Any]:
     """Returns the arguments of `Participant` for the run's length. Raises for settings with which peers cannot share it."""
-    if obstacle := _obstacle(trainer, total_steps is None):
-        raise of_sharing(ValueError(f"invalid argument: share_epochs does not work with {obstacle}, or pass share_epochs=False"))
-    assert total_steps is not None
     batches = None if trainer.num_training_batches == math.inf else int(trainer.num_training_batches)
-    length: dict[str, Any] = {"_epoch_batches": batches} | length_of_run(total_steps, trainer.accumulate_grad_batches, batches)
-    if any(map(private.adds_epoch, trainer.callbacks)):
+    counts_passes = batches is None and trainer.max_epochs > 0
+    if obstacle := _obstacle(trainer, total_steps is None and not counts_passes):
+        raise of_sharing(ValueError(f"invalid argument: share_epochs does not work with {obstacle}, or pass share_epochs=False"))
+    length: dict[str, Any] = length_of_passes(trainer.max_epochs) if counts_passes else {"_epoch_batches": batches}
+    if total_steps is not None:
+        length |= length_of_run(total_steps, trainer.accumulate_grad_batches, batches)
+    if any(map(private.adds_epoch, trainer.callbacks)) and counts_passes:
+        length["_most_passes"] = max(1, trainer.max_epochs - 1)
+    elif any(map(private.adds_epoch, trainer.callbacks)):
         length["epochs"] = min(length["epochs"], trainer.max_epochs - 1)
     return length
 
@@ -174,11 +178,14 @@ class Feed(Follower):
             if self.pace.per_step == optimizer_steps(trainer):
                 join = dataclasses.replace(join, own_step=trainer.global_step // optimizer_steps(trainer))
             self._move_steps(join, epoch)
-            private.move_to(trainer, epoch, batch, (epoch and epoch * trainer.num_training_batches) + batch)
+            private.move_to(trainer, epoch, batch, self._batches_before(epoch) + batch)
             warnings.filterwarnings("ignore", MID_EPOCH)
         self._skips = Skips(self._peer.steps)
         self._global_step = trainer.global_step
         return self._peer.done
+
+    def _batches_before(self, epoch: int) -> int:
+        return self._shared.begin_of(epoch) if self._shared.has_passes else epoch and epoch * self._trainer.num_training_batches
 
     def has_stepped(self) -> bool:
         """Returns whether the last batch has ended a step.
@@ -253,7 +260,7 @@ class Feed(Follower):
     @property
     def batch(self) -> int:
         """The number of batches that a single machine would have read in this epoch to reach the run's step."""
-        steps = self._peer.steps - self._shared.epoch * self._shared.epoch_steps
+        steps = self._peer.steps - self._shared.first_step_of(self._shared.epoch)
         return max(0, int(min(steps * self._shared.per_step, self._trainer.num_training_batches)))
 
     def run_epoch(self, trainer: Any, run: Callable[[Any], None], fetcher: Any) -> None:
@@ -307,9 +314,10 @@ class Feed(Follower):
 
     def _follow_epoch(self, skipped: Skipped) -> None:
         # The epochs differ if the peer has rejoined the run in another epoch than the one that Lightning is in.
-        if self._peer.in_run and (epochs := self._shared.epoch - self._trainer.current_epoch):
+        if self._peer.in_run and self._shared.epoch != self._trainer.current_epoch:
+            skipped_batches = self._batches_before(self._shared.epoch) - self._batches_before(self._trainer.current_epoch)
             self._unfreeze_until(self._shared.epoch + 1)
-            private.skip_epochs(self._trainer, self._shared.epoch, epochs)
+            private.skip_epochs(self._trainer, self._shared.epoch, skipped_batches)
             self._validated = -1
             self._first = -1
             if not self._shared.has_epoch_ended:
@@ -323,4 +331,4 @@ class Feed(Follower):
         self._has_stayed = self.batch == self._first and not self._shared.has_epoch_ended
         self._passed = 0
         self._validated = -1 if self.batch < self._first else self._validated
-        private.skip_batches(self._trainer, batches)
+        private.skip_batches(self._trainer, batches, self._shared.has_passes and self._shared.has_whole_epoch)

@@ -150,7 +150,7 @@ def skip_logged_steps(trainer: Any, steps: int) -> None:
     trainer.fit_loop.epoch_loop._batches_that_stepped += steps
 
 
-def skip_batches(trainer: Any, batches: int) -> None:
+def skip_batches(trainer: Any, batches: int, ends_pass: bool = False) -> None:
     """Adds `batches` to Lightning's batch counters at the end of a batch.
 
     If that ends the epoch, this also steps the per-epoch schedulers, because the loop has already passed that point without
@@ -158,18 +158,18 @@ def skip_batches(trainer: Any, batches: int) -> None:
     loop = trainer.fit_loop.epoch_loop
     progress = loop.batch_progress
     _add_batches(progress, batches)
-    if progress.current.ready == trainer.num_training_batches:
+    if ends_pass or progress.current.ready == trainer.num_training_batches:
         progress.is_last_batch = True
         loop.update_lr_schedulers("epoch", update_plateau_schedulers=False)
 
 
-def skip_epochs(trainer: Any, epoch: int, epochs: int) -> None:
-    """Moves Lightning's counters forward by `epochs` in the middle of an epoch, which continues as number `epoch`."""
+def skip_epochs(trainer: Any, epoch: int, batches: int) -> None:
+    """Moves Lightning's counters forward by whole epochs with `batches` in the middle of an epoch, which continues as number `epoch`."""
     loop = trainer.fit_loop
     for tracker in (loop.epoch_progress.total, loop.epoch_progress.current):
         vars(tracker).update(ready=epoch + 1, started=epoch + 1, processed=epoch, completed=epoch)
     total = loop.epoch_loop.batch_progress.total
-    vars(total).update({field: value + epochs * trainer.num_training_batches for field, value in vars(total).items()})
+    vars(total).update({field: value + batches for field, value in vars(total).items()})
 
 
 def save_skipped(trainer: Any, first_step: int) -> None:

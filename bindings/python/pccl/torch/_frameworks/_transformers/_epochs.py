@@ -119,7 +119,19 @@ class Feed(Follower):
 
     def _take_step(self, args: Any, state: Any) -> None:
         super()._take_step(args, state)
-        state.epoch = state.global_step / self._epoch_steps
+        state.epoch = self._epoch_at(state.global_step)
+
+    def _epoch_at(self, step: int) -> float:
+        """Without a length, the Trainer counts the steps of a pass in units of `max_steps`."""
+        if not self._shared.has_passes:
+            return super()._epoch_at(step)
+        epoch = self._shared.epoch
+        return epoch + (step - self._shared.first_step_of(epoch)) / self._epoch_steps
+
+    def _has_evaluation_since(self, args: Any, state: Any, step: int) -> bool:
+        if self._shared.has_passes and args.eval_strategy == "epoch":
+            return min(self._shared.first_step_of(self._shared.run_epoch), self._peer.steps) > step
+        return super()._has_evaluation_since(args, state, step)
 
     def begin_epoch(self) -> None:
         if self._peer.in_run and self._shared.has_epoch_ended:
@@ -148,7 +160,10 @@ class Feed(Follower):
         """Synchronizes the model with the run before an evaluation.
 
         A peer that has just joined at the end of an epoch skips this, because it has the run's model already."""
-        if self._evaluates_at is None or self._evaluates_at % self._epoch_steps:
+        shared = self._shared
+        if self._evaluates_at is None or (
+            not shared.is_between_epochs if shared.has_passes else self._evaluates_at % self._epoch_steps
+        ):
             super().synchronize()
 
     # ---- As the loader

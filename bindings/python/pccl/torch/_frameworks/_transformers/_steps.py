@@ -138,6 +138,10 @@ class Follower:
         every = max(1, state.eval_steps if args.eval_strategy == "steps" else self._epoch_steps)
         return bool(self._peer.steps // every > step // every)
 
+    def _epoch_at(self, step: int) -> float:
+        """Returns the value of `state.epoch` after that step."""
+        return step / self._epoch_steps
+
     def begin_epoch(self) -> None:
         # Older releases of Accelerate do not tell a batch sampler the epoch.
         if (epoch := private.present_epoch()) is not None:
@@ -221,7 +225,7 @@ class Follower:
 
         def make(callback: Any, number: int, call: Call) -> None:
             state.global_step = call.step
-            state.epoch = call.step / self._epoch_steps if self._epoch_steps else state.epoch
+            state.epoch = self._epoch_at(call.step) if self._epoch_steps else state.epoch
             if callback is owners[0] and not call.is_end:
                 requested.update(flag for flag in _FLAGS_OF_A_STEP if getattr(control, flag))
                 vars(control).update(dict.fromkeys(_FLAGS_OF_A_STEP, False))

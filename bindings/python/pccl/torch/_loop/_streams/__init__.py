@@ -1,4 +1,4 @@
-"""Divides a stream among the machines of a run.
+"""Divides a stream among the machines of a run. Every batch comes from a copy of the program's own loader.
 
-The run counts a stream's batches as it counts the samples of an epoch. The stream itself is divided by its shards, which the run
-lends (`_lent_shards`), or by position (`_skipping`)."""
+The run counts a stream's batches as it counts the samples of an epoch. The stream itself is divided into parts, which the run
+lends (`_lent_parts`), or by position (`_skipping`). `_stream` chooses."""

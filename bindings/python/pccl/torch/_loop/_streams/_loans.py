@@ -29,7 +29,9 @@ class Loans:
         """`key` identifies the `count` shards. The run refuses a peer with other ones."""
         self._calls = calls
         self.count = count
-        self._key = key
+        self.key = key
+        self.has_free = False
+        """Whether the pass had a shard that no member holds, at the last call of `open`."""
         self._unused = 0
         """The number of shards that this peer has finished since it last trained."""
 
@@ -43,13 +45,14 @@ class Loans:
 
     def open(self, wanted: int) -> list[Loan]:
         """Returns all shards that this peer has begun and not finished. It begins new ones while it has fewer than `wanted`."""
-        return [Loan(*one) for one in self._calls.take_shards(self.count, self._key, wanted)]
+        loans, self.has_free = self._calls.take_shards(self.count, self.key, wanted)
+        return [Loan(*one) for one in loans]
 
     def wait(self, wanted: int, returns_samples: bool) -> None:
         """Blocks until `open` has news: a further shard, or none is left in this pass. It also returns when the training ends.
 
         With `returns_samples`, the program has not seen the batches that the run has assigned to it since its last step."""
-        self._calls.await_shards(self.count, self._key, wanted, returns_samples)
+        self._calls.await_shards(self.count, self.key, wanted, returns_samples)
 
     def note(self, place: int, position: int, is_read: bool) -> None:
         self._unused += is_read

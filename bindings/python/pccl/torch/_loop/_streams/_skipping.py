@@ -1,24 +1,20 @@
-"""Divides a stream by position: each machine reads all batches of its loader, and skips those of the other machines."""
+"""Divides a pass by position: each machine reads all batches of its loader, and skips those of the other machines."""
 
 from __future__ import annotations
 
 import collections
 import itertools
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any
+import zlib
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, NamedTuple
 
-import torch
-
-from ...._serving import _tell
 from ..._trainer._readers import Readers
-from .._data_order import set_epoch
-from .._epoch_order import with_own_random
+from .._samples import summary_of
 
 _MOST_KEPT_BYTES = 256 << 20
 """Skipped batches stay in memory up to this size, because another machine can return its samples."""
 _MOST_KEPT = 16384
-_MEASURED_BATCHES = 64
 
 
 def _bytes_in(batch: Any) -> int:
@@ -27,93 +23,95 @@ def _bytes_in(batch: Any) -> int:
     return len(batch) if isinstance(batch, str | bytes) else getattr(batch, "nbytes", 8)
 
 
+class Extent(NamedTuple):
+    """What a machine has read of a pass."""
+
+    positions: int = 0
+    has_ended: bool = False
+    probed: int = 0
+    """The highest power of two up to `positions`."""
+    digest: int = 0
+    """A hash of the batches that end each such power. It leaves floating-point values out, which processors round differently."""
+
+
 class Skipping:
-    """Gives the program the batch at each position that the run assigns. The stream begins again at its end."""
+    """Gives the batches at any positions of one pass. A position has one batch for each process that shares the loader."""
 
-    def __init__(self, loader: Iterable[Any], skips: bool, readers: Readers, variants: Sequence[int]) -> None:
-        """`skips` says that all machines have the same stream. Otherwise each one reads all of its own.
-
-        A position has one batch of the loader for each process of `readers`. The first one reads them all.
-        `variants` selects the random numbers of a common stream, as in `process_seeded`."""
-        self._loader = loader
-        self._skips = skips
+    def __init__(self, begin: Callable[[], Iterator[Any]], readers: Readers, is_shared: bool, drops_last: bool) -> None:
+        """`begin` begins the pass. With `is_shared`, the first process reads the batches of all. Otherwise each reads its own."""
+        self._begin = begin
         self._readers = readers
-        self._variants = variants
-        self._batches = self._passes()
-        self.first = next(self._batches)
-        self._batches = itertools.chain([self.first], self._batches)
+        self._is_shared = is_shared
+        self._rank, self._ranks = readers.place() if is_shared else (0, 1)
+        self._drops_last = drops_last
+        self._batches: Iterator[Any] | None = None
         self._read = 0
-        """The number of positions that have been read."""
-        self.own_place = 0
-        """The position of the next batch in a stream that is this machine's own. Checkpoints store it."""
+        self._own = Extent()
+        self.extent = Extent()
+        """It is equal in all processes of the machine."""
         self._kept: collections.OrderedDict[int, list[Any]] = collections.OrderedDict()
-        self._most_kept = min(_MOST_KEPT, _MOST_KEPT_BYTES // max(1, _bytes_in(self.first)))
-        self._skipped = 0
-        self._skipped_s = 0.0
-
-    def _passes(self) -> Iterator[Any]:
-        for number in itertools.count():
-            set_epoch(self._loader, number)
-            # A stream that shuffles itself with the global random numbers must do so equally at all machines.
-            batches = with_own_random(self._loader, number, self._variants) if self._skips else iter(self._loader)
-            with torch.device("cpu"):
-                first = list(itertools.islice(batches, 1))
-            if not first:
-                raise ValueError("invalid argument: loader has no batches. Pass one with at least one batch")
-            yield from first
-            yield from batches
+        self._most_kept = 0
+        self._found: dict[int, list[Any]] = {}
+        """The position that the program will probably load next."""
+        self.skipped = 0
+        self.skipped_s = 0.0
 
     def _next(self) -> list[Any]:
+        assert self._batches is not None
+        try:
+            batches = list(itertools.islice(self._batches, self._ranks))
+        except BaseException:
+            self._batches = None
+            raise
+        if len(batches) < (self._ranks if self._drops_last else 1):
+            self._own = self._own._replace(positions=self._read, has_ended=True)
+            return []
         self._read += 1
-        return list(itertools.islice(self._batches, self._readers.place()[1]))
+        if self._read > self._own.positions:
+            self._own = self._own._replace(positions=self._read)
+            if self._read.bit_count() == 1:
+                fields = [one if isinstance(one, str) else one[0] for one in summary_of(batches[0], is_batch=True).values()]
+                self._own = self._own._replace(probed=self._read, digest=zlib.crc32(ascii(fields).encode(), self._own.digest))
+        self._most_kept = self._most_kept or min(_MOST_KEPT, _MOST_KEPT_BYTES // max(1, _bytes_in(batches)))
+        return batches
 
-    def load(self, place: int) -> Any:
-        batches = self._readers.of_first(lambda: self._batches_at(place) if self._skips else self._own_batches())
-        self.own_place += 1
-        return batches[self._readers.place()[0]]
-
-    def resume_at(self, own_place: int) -> None:
-        self.own_place = own_place
-
-    def _own_batches(self) -> list[Any]:
-        while self._read < self.own_place:
-            self._next()
-        return self._next()
-
-    def _batches_at(self, place: int) -> list[Any]:
-        if place in self._kept:
-            return self._kept.pop(place)
-        if place < self._read:
-            self._batches = self._passes()
+    def _find(self, position: int) -> list[Any]:
+        if position in self._kept:
+            return self._kept.pop(position)
+        if self._own.has_ended and position >= self._own.positions:
+            return []
+        if self._batches is None or position < self._read:
+            self._batches = self._begin()
             self._read = 0
-        while (skipped := self._read) < place:
+        while (skipped := self._read) < position:
             began = time.perf_counter()
-            self._kept[skipped] = self._next()
-            if len(self._kept) * self._readers.place()[1] > self._most_kept:
+            if not (batches := self._next()):
+                return []
+            self._kept[skipped] = batches
+            if len(self._kept) > self._most_kept:
                 self._kept.popitem(last=False)
-            self._note_skip(time.perf_counter() - began)
+            self.skipped += 1
+            self.skipped_s += time.perf_counter() - began
         return self._next()
 
-    def _note_skip(self, seconds: float) -> None:
-        self._skipped += 1
-        self._skipped_s += seconds
-        if self._skipped == _MEASURED_BATCHES:
-            _tell(
-                "this stream is divided by position, so each machine also reads the batches of the others, and a newcomer all "
-                f"earlier ones. That costs {1e3 * self._skipped_s / self._skipped:.2g} ms for each batch. A Hugging Face "
-                "IterableDataset with at least 8 shards avoids it, unless it uses take, skip, with_indices or interleave_datasets"
-            )
+    def has(self, position: int) -> bool:
+        """Reads up to that position, and returns whether the pass has it. All processes must call it."""
+        if position not in self._found:
+            self._kept.update((earlier, batches) for earlier, batches in self._found.items() if batches)
+            if self._is_shared:
+                batches, self.extent = self._readers.of_first(lambda: (self._find(position), self._own))
+            else:
+                batches = self._find(position)
+                extents = self._readers.gather(self._own)
+                # The process with the shortest stream ends the pass.
+                ended = [one.positions for one in extents if one.has_ended]
+                self.extent = extents[0]._replace(positions=min(ended), has_ended=True) if ended else extents[0]
+            self._found = {position: batches if position < self.extent.positions else []}
+        return bool(self._found[position])
 
-    def is_ready(self) -> bool:
-        return True
-
-    def wait(self, returns_samples: bool) -> None:
-        """Does nothing, because such a stream never waits for other machines."""
-
-    def spare(self) -> Any:
-        """Returns a batch that does not count."""
-        return self.first
-
-    def close(self) -> None:
-        self._batches = iter(())
-        self._kept.clear()
+    def load(self, position: int) -> Any:
+        """A process that would get no batch repeats that of another one, because all of them must make the step."""
+        if not self.has(position):
+            raise ValueError("invalid argument: loader has no batches. Pass one with at least one batch")
+        batches = self._found.pop(position)
+        return batches[self._rank % len(batches)]
