@@ -11,7 +11,7 @@ import seals
 from release import FILES, HERE, Build, output_of, pack, private_environment, scratch
 
 PARTS = ("journals", "perf_results", "checkpoints", "exact_checkpoints", "auto_checkpoints", "remembered_runs",
-         "participant_states", "directories", "autosaves", "pickles")  # fmt: skip
+         "participant_states", "directories", "autosaves", "pickles", "streams")  # fmt: skip
 
 
 def add_release(build, home, commit):

@@ -9,6 +9,7 @@ import directories
 import participant_states
 import peer_samples
 import pickles
+import streams
 import torch
 from guard_case import BUILD, GuardCase
 from release import HERE, opened
@@ -31,6 +32,9 @@ class Holds(GuardCase):
 
     def test_pickles(self):
         self.assert_all_releases_hold(pickles)
+
+    def test_streams(self):
+        self.assert_all_releases_hold(streams)
 
 
 class CanFail(GuardCase):
