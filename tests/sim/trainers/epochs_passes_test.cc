@@ -82,7 +82,8 @@ TEST(Passes, NobodyWaitsForASlowOrHungReader) {
             Fleet fleet(script);
             const Time start = fleet.simulation.now();
             double seconds_until_end = 0.0;
-            fleet.run([&] { return fleet.of(0).status.inner_steps >= 720; }, [&] { seconds_until_end = std::chrono::duration<double>(fleet.simulation.now() - start).count(); });
+            fleet.run([&] { return fleet.of(0).status.inner_steps >= 720; },
+                      [&] { seconds_until_end = std::chrono::duration<double>(fleet.simulation.now() - start).count(); });
             EXPECT_LT(seconds_until_end, most_s) << fleet.log;
             EXPECT_GT(seconds_until_end, 0.0);
             EXPECT_TRUE(!are_epochs || std::ranges::count(reads_in(fleet), 0) == 0);

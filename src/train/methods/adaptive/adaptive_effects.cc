@@ -6,6 +6,7 @@
 #include "base/log.h"
 #include "train/methods/adaptive/adaptive_method.h"
 #include "train/methods/adaptive/sample_words.h"
+#include "train/run/runner_files.h"
 
 namespace pccl::train {
 namespace {
@@ -96,6 +97,8 @@ Status AdaptiveMethod::carry_out(const adaptive::Launch &effect, Answer &answer)
         .sent_bytes = last_.costs.sent_bytes,
         .most_bytes_per_s = std::max(budget / 2.0, budget - program_.setup.directory.value_or(DirectoryFacts{}).bytes_per_s),
         .may_rest = rounds_.sync().source() != nullptr};
+    // Shared epochs compare the hashes of all members, and the stages of a pipeline have different inputs.
+    if (!epochs_ && consensus_.is_single_process()) report.first_batches = program_.reported.first_batches.value_or(0);
     if (epochs_) {
         PCCL_TRY(add_samples(effect, report));
         const SampleAccount &account = epochs_->account();
@@ -308,6 +311,11 @@ Status AdaptiveMethod::carry_out(const adaptive::AgreeOnVerdict &effect, Answer 
     if (request != 0 && !effect.is_within_full_sync) PCCL_TRY(consensus_.smallest(IslandConsensus::Topic::step, after_request));
     adaptive::VerdictAgreed agreed{run_step, static_cast<adaptive::Request>(request), after_request - 1};
     if (epochs_) PCCL_TRY(follow_samples(last_.verdict, agreed));
+    if (last_.verdict.repeats_batches || (epochs_ && epochs_->repeats_batches())) {
+        return refusal(collectives_.leave_file(),
+                       "this machine trains on the same batches as a member. Give the run max_steps, and pass your stream as the "
+                       "loader or take your files from peer.shards(files). Or give each machine its own data");
+    }
     answer = agreed;
     return {};
 }

@@ -163,11 +163,6 @@ Status AdaptiveMethod::follow_samples(const SyncVerdict &own, adaptive::VerdictA
                            " samples have failed three times, from place " + std::to_string(deal.first_given_up) +
                            " of this epoch's order on. One of them can be invalid. Check the data and the learning rate");
     }
-    if (epochs_->repeats_batches()) {
-        return refusal(collectives_.leave_file(),
-                       "this machine trains on the same batches as a member. Pass your stream as the loader, take your files "
-                       "from peer.shards(files), or give each machine its own data");
-    }
     if (epochs_->passes().differs()) {
         return refusal(collectives_.leave_file(),
                        "this machine's stream differs from a member's in its length or in a later batch. Give all machines the "

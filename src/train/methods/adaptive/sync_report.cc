@@ -26,8 +26,16 @@ enum SyncWord {
     kSentBytes,
     kBudget,
     kSamplesOfStep,
+    kFirstBatches,
     kSyncWords
 };
+
+constexpr unsigned kMemberBits = 20;
+
+/// Among equal hashes, the earliest member has the largest word.
+std::uint64_t batches_word(std::uint64_t hash, std::uint64_t member) {
+    return hash == 0 ? 0 : hash << kMemberBits | ~member % (1U << kMemberBits);
+}
 
 }  // namespace
 
@@ -45,6 +53,7 @@ std::vector<std::uint64_t> SyncReport::words(std::uint64_t self, bool counts) co
     out[kAfterCountedStep] = (counts && !is_doubted) || request_step != adaptive::kAnyStep ? step + 1 : 0;
     out[kLead] = counts ? Movement(share * steps.weight, steps.count).word() : 0;  // in the order of the weights
     out[kSentBytes] = sent_bytes;
+    out[kFirstBatches] = batches_word(first_batches, self);
     out[kBudget] = most_bytes_per_s > 0.0 ? ~std::bit_cast<std::uint64_t>(most_bytes_per_s) : 0;
     if (counts && counts_samples && steps.count != 0)
         out[kSamplesOfStep] = std::bit_cast<std::uint64_t>(steps.weight / static_cast<double>(steps.count));
@@ -92,6 +101,9 @@ Status SyncReport::decide(Collectives &collectives, const Average &average, Sync
                            .most_steps = static_cast<double>(average.measures.steps)});
     if (all[kSamplesOfStep] != 0) out.plan.step_samples = std::bit_cast<double>(all[kSamplesOfStep]);
     out.request = static_cast<adaptive::Request>(std::min(all[kRequest], static_cast<std::uint64_t>(adaptive::Request::end)));
+    const std::uint64_t own_batches = batches_word(first_batches, collectives.self());
+    out.repeats_batches =
+        own_batches != 0 && own_batches != all[kFirstBatches] && (own_batches ^ all[kFirstBatches]) >> kMemberBits == 0;
     out.request_step = ~all[kRequestStep];
     const Clock::Time start = collectives.clock().now();
     std::uint64_t attacher = all[kAttacher];

@@ -24,6 +24,8 @@ struct SyncVerdict : adaptive::Verdict {
     std::vector<std::uint64_t> samples;
     /// The change of the learning-rate factor that this average suggests; see RateScale::change_for().
     std::uint64_t rate_change = RateScale::kNoEvidence;
+    /// Whether an earlier member has the SyncReport::first_batches of this one. It differs between members.
+    bool repeats_batches = false;
 };
 
 /// The measurements and requests that this member sends with the average of one fragment sync.
@@ -59,6 +61,8 @@ struct SyncReport {
     double most_bytes_per_s = 0.0;
     /// Whether members can be suspended, which needs that the others can send them their times. It is equal at all members.
     bool may_rest = false;
+    /// A hash of the program's first batches, or 0. Only the largest one of the members is compared with the others.
+    std::uint64_t first_batches = 0;
     /// The part of the report that a run with shared epochs adds.
     struct Samples {
         /// This member's SampleReport, encoded as in sample_words.h.
