@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures the limits of PCCL's work with a GPU: the rates of the bus, the cost of pinning, and the time of a short copy.
 
-  build/venv/bin/python bench/gpu_bus.py
+build/venv/bin/python bench/gpu_bus.py
 """
 
 from __future__ import annotations

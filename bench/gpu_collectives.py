@@ -13,6 +13,7 @@ import datetime
 import functools
 import statistics
 import time
+from collections.abc import Callable
 from typing import Any, NamedTuple
 
 import gpu_lab
@@ -62,12 +63,13 @@ def milliseconds_of(call: Call, rank: int, device: str, group: Any) -> float:
     whole = torch.empty_like(pattern)
     part = pattern[: len(pattern) // RANKS].clone()
     total = RANKS * (RANKS + 1) // 2
-    make, result, right = {
+    forms: dict[str, tuple[Callable[..., object], torch.Tensor, torch.Tensor]] = {
         "all_reduce": (functools.partial(dist.all_reduce, whole), whole, pattern * total),
         "broadcast": (functools.partial(dist.broadcast, whole, 1), whole, pattern * 2),
         "all_gather": (functools.partial(dist.all_gather_into_tensor, whole, part), whole, part.repeat(RANKS)),
         "reduce_scatter": (functools.partial(dist.reduce_scatter_tensor, part, whole), part, pattern[: len(part)] * total),
-    }[call.name]
+    }
+    make, result, right = forms[call.name]
     seconds = []
     for _ in range(21 if call.size <= MIB else 9 if call.size < 100 * MIB else 4):
         torch.mul(pattern, rank + 1, out=whole)

@@ -64,7 +64,9 @@ class PlainDiLoCo:
         for work in [dist.all_reduce(part, async_op=True) for part in torch.split(self._outer.grad, 1 << 24)]:
             work.wait()
         self._optimizer.step()
-        for parameter, values in zip(self._parameters, torch.split(self._outer, [one.numel() for one in self._parameters]), strict=True):
+        for parameter, values in zip(
+            self._parameters, torch.split(self._outer, [one.numel() for one in self._parameters]), strict=True
+        ):
             parameter.copy_(values.view_as(parameter))
 
 

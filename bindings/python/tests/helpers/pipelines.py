@@ -146,14 +146,16 @@ PIPELINES = {
     "held out": Pipeline(lambda _: even(16).shuffle(seed=1, buffer_size=200).skip(48), is_exact=True),
     "take": Pipeline(lambda _: even(16).take(500), is_exact=True),
     "batches of the data set": Pipeline(
-        lambda _: even(16).batch(BATCH).with_format("torch"), is_lent=True, is_exact=True, loading={"batch_size": None}
+        lambda _: sharded(16, 41).batch(BATCH).with_format("torch"), is_exact=True, loading={"batch_size": None}
+    ),
+    "dropped remainder": Pipeline(lambda _: even(16).map(dict, batched=True, batch_size=32, drop_last_batch=True), is_exact=True),
+    "concatenation without seeds": Pipeline(
+        lambda _: load_datasets().concatenate_datasets([half.shuffle(buffer_size=200) for half in halves()])
     ),
     "one row in each shard": Pipeline(lambda _: even(ROWS), is_lent=True, is_exact=True),
     "short last batch": Pipeline(lambda _: sharded(15, 43), is_lent=True, is_exact=True),
     "repeat": Pipeline(lambda _: sharded(16, 20).repeat(2), is_lent=True, is_exact=True),
-    "concatenation": Pipeline(
-        lambda _: load_datasets().concatenate_datasets(halves()), is_lent=True, is_exact=True
-    ),
+    "concatenation": Pipeline(lambda _: load_datasets().concatenate_datasets(halves()), is_lent=True, is_exact=True),
     "mixture": Pipeline(lambda _: mixture(), is_exact=True),
     "mixture without a seed": Pipeline(
         lambda _: mixture(probabilities=[0.7, 0.3], stopping_strategy="all_exhausted_without_replacement")
@@ -168,6 +170,6 @@ PIPELINES = {
     "own class": Pipeline(lambda _: Plain(ROWS - 3), is_exact=True),
     "own class with workers": Pipeline(lambda _: OfWorkers(), is_exact=True, loading=WORKERS),
     "own shuffle": Pipeline(lambda _: Shuffled(ROWS)),
-    "own generator": Pipeline(lambda _: WithOwnGenerator()),
+    "own generator": Pipeline(lambda _: WithOwnGenerator(), is_exact=True),
     "own set_epoch": Pipeline(lambda _: WithEpochs(), is_exact=True, sets_epoch=True),
 }

@@ -15,18 +15,18 @@ def test_copy_in_the_background_has_the_state_of_its_beginning(master, change):
     weights = torch.nn.Parameter(torch.zeros(20_000_000))
     trainer = pccl.torch.AutoDiLoCo([("w", weights)], communicator=pccl.Communicator(master))
 
-    def advance():
+    def advance(trainer):
         weights.detach().add_(1)
         trainer.step()
         trainer.synchronize()
 
     trainer.join()
-    advance()
+    advance(trainer)
     now, later = State("own".__ne__), State("own".__ne__, lambda _, size: torch.empty(size, dtype=torch.uint8))
     trainer._calls.snapshot(now.room, now.wants)
     copy = trainer._calls.begin_snapshot(later.room, later.wants)
     if change == "outer steps":
-        advance()
+        advance(trainer)
         assert trainer.outer_parameters()["w"].min() == 2
     trainer.close()
     del trainer

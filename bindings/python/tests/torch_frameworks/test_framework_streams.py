@@ -10,6 +10,7 @@ import pytest
 import torch
 from frameworks import BATCH, WithLightning, WithTransformers, in_processes
 from streams import Drawn, Plain, Shuffled, sharded, unsteady_rows, work
+from world import until
 
 STEPS = 60
 DATA = {
@@ -21,8 +22,14 @@ DATA = {
 
 
 def train(number, kind, folder, settings, data, options, workers=0):
+    def after(*_):
+        """A machine whose workers start late must still get a part of the work."""
+        (folder / f"stepped-{number}").touch()
+        until(lambda: len(list(folder.glob("stepped-*"))) >= settings.get("min_peers", 1), 50, "all machines have made a step")
+        work()
+
     settings = settings | {"share_epochs": None}
-    choices = {"steps": STEPS, "schedule": 4 * STEPS, "workers": workers, "after": lambda *_: work(), "options": options}
+    choices = {"steps": STEPS, "schedule": 4 * STEPS, "workers": workers, "after": after, "options": options}
     program = kind(folder / str(number), settings, "AutoDiLoCo", iterable=True, **choices)
     program.data = DATA[data]()
     program.prepare()

@@ -35,7 +35,9 @@ def with_lightning(number, folder, data, options, settings):
     module.net = net
     callbacks = [pccl.torch.LightningCallback(**settings)] if settings else []
     quiet = {"logger": False, "enable_progress_bar": False, "enable_model_summary": False, "enable_checkpointing": False}
-    trainer = lightning.Trainer(default_root_dir=folder / str(number), callbacks=callbacks, num_sanity_val_steps=0, **quiet, **options)
+    trainer = lightning.Trainer(
+        default_root_dir=folder / str(number), callbacks=callbacks, num_sanity_val_steps=0, **quiet, **options
+    )
     trainer.fit(module, DataLoader(DATA[data](), BATCH), DataLoader([0]))
     return validations, net.seen, net.layers[0].weight.tolist()
 

@@ -14,6 +14,7 @@ from pccl.torch import Participant
 from pccl.torch._loop._streams._loans import key_of
 from pccl.torch._loop._streams._stream import Stream
 from pccl.torch._trainer._readers import Readers
+from pipelines import OfWorkers, WithOwnGenerator
 from streams import Plain, Shuffled, row, sharded, work
 from torch.utils.data import DataLoader, IterableDataset
 from world import all_at_once, await_newcomer
@@ -293,15 +294,19 @@ def test_late_machine_with_the_same_batches_stops(master, make, loop):
     assert "the same batches as a member" in str(join_late(master, make(), make(), loop))
 
 
-def test_one_of_two_founders_with_the_same_batches_stops(master):
+@pytest.mark.parametrize("length", ["max_steps", "total_steps"])
+def test_one_of_two_founders_with_the_same_batches_stops(master, length):
+    settings = {length: 600, "min_peers": 2}
     errors = []
 
     def train():
         try:
-            return Program(max_steps=600, min_peers=2).train(master, own_order)
+            return Program(Plain(9999) if length == "total_steps" else None, **settings).train(master, own_order)
         except PCCLError as error:
             errors.append(str(error))
-        return Program(max_steps=600, min_peers=2).train(master, lambda program: own_order(program, first=5000))
+        return Program(Plain(9999) if length == "total_steps" else None, **settings).train(
+            master, lambda program: own_order(program, first=5000)
+        )
 
     assert [program.peer.steps for program in all_at_once(train, train)] == [600, 600]
     assert len(errors) == 1 and "the same batches as a member" in errors[0]
@@ -417,3 +422,40 @@ def test_finished_passes_stay_finished_and_more_continue(master, tmp_path, make)
     programs = [Program(make(), epochs=epochs, checkpoint_dir=tmp_path).train(master) for epochs in (2, 2, 3)]
     assert [program.read for program in programs] == [2 * list(range(80)), [], list(range(80))]
     assert [program.peer.steps for program in programs] == [40, 40, 60]
+
+
+def test_stream_that_can_be_read_only_once_loses_nothing_and_stops_in_its_second_epoch(master):
+    class Once(IterableDataset):
+        def __init__(self):
+            self.rows = iter(Plain(40))
+
+        def __iter__(self):
+            return self.rows
+
+    with pytest.raises(ValueError, match="no batches in epoch 1"):
+        (program := Program(Once(), epochs=2)).train(master)
+    assert program.read == list(range(40))
+
+
+def test_loaded_state_of_a_data_set_is_refused(master):
+    dataset = sharded(16, 40)
+    next(iter(dataset))
+    dataset.load_state_dict(dataset.state_dict())
+    with pytest.raises(ValueError, match="has loaded a state"):
+        Program(dataset, max_steps=5).train(master)
+
+
+def test_second_reading_of_a_pass_has_the_same_order():
+    source = stream_of(DataLoader(WithOwnGenerator(), 4))
+    source.follow(0, 0, seed=0)
+    first, second = ([source.load(place)["labels"].tolist() for place in range(5)] for _ in range(2))
+    assert first == second
+
+
+def test_batches_beyond_the_length_of_a_loader_are_not_lost(master):
+    class Sized(OfWorkers):
+        def __len__(self):
+            return 630
+
+    program = Program(Sized(), loading={"num_workers": 2, **FORK}, epochs=2).train(master)
+    assert set(program.read) == set(range(640))

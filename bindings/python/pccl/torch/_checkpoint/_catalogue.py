@@ -152,7 +152,7 @@ class Catalogue[Layout: Saved]:
         self.own = self.own & self._found.keys() | {new.folder}
         counted = [one for one in whole if one.progress <= new.progress and one.folder in self.own and one.lineage == new.lineage]
         counted = [one for one in counted if not one.head.get("is_brief")]
-        steps = list(dict.fromkeys(one.position.count for one in counted))[:self._layout.KEPT_STEPS]
+        steps = list(dict.fromkeys(one.position.count for one in counted))[: self._layout.KEPT_STEPS]
         self.remove_leftovers(new.position.count)
         if len(steps) == self._layout.KEPT_STEPS:
             old = [
@@ -218,7 +218,9 @@ class Catalogue[Layout: Saved]:
         A checkpoint that an operator has requested is removed last, and only if `with_ordered` is set. Unless the store is known
         to be full, the most recent steps stay. Without `keeps_last`, no step stays for being recent."""
         whole = self.scan()
-        steps = list(dict.fromkeys(one.position.count for one in whole))[: self._layout.FEWEST_STEPS if is_full else self._layout.KEPT_STEPS]
+        steps = list(dict.fromkeys(one.position.count for one in whole))[
+            : self._layout.FEWEST_STEPS if is_full else self._layout.KEPT_STEPS
+        ]
         first_kept = min(steps, default=0) if keeps_last else max(steps, default=0) + 1
         older = [one for one in self._older(whole, first_kept, keeps_last) if with_ordered or not one.head.get("is_ordered")]
         # Remove a checkpoint that a roll-back in another directory has discarded. The operator of this directory does not know

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import math
+from typing import Any
+
 from ._options import ENDLESS
 
 
 class EpochBounds:
     """Knows at which position each epoch begins. The epochs of this class all have `places` samples."""
 
-    def __init__(self, places: int) -> None:
+    def __init__(self, places: int, most_epochs: int | None = None) -> None:
         self._places = places
+        self.most_epochs = most_epochs or math.inf
+        """The run ends after this many epochs, even if it has not reached its length."""
 
     def begin_of(self, epoch: int) -> int:
         return epoch * self._places
@@ -24,12 +29,17 @@ class EpochBounds:
         """Returns the number and the beginning of each epoch from `first` on, if they cannot be computed."""
         return []
 
+    def learn(self, progress: dict[str, Any]) -> None:
+        """Takes the result of `known` from the progress that a member or a checkpoint describes."""
+        for number, begin in progress.get("begins", []):
+            self.note(begin, number)
+
 
 class PassBounds(EpochBounds):
     """The epochs of a stream, each of which ends with a pass. A peer learns their beginnings as the run reaches them."""
 
-    def __init__(self) -> None:
-        super().__init__(ENDLESS)
+    def __init__(self, most_epochs: int | None) -> None:
+        super().__init__(ENDLESS, most_epochs)
         self._begins = {0: 0}
 
     def begin_of(self, epoch: int) -> int:

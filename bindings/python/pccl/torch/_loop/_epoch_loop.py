@@ -161,7 +161,7 @@ class EpochLoop(Loop):
         self._shared.assume(saved)
         self._shared.epoch = saved["epoch"]
         self._shared.position = saved["position"]
-        self._shared.learn_epochs(saved)
+        self._shared.bounds.learn(saved)
         self._total_steps = self._shared.total_steps
         self.report(Event.OWE if saved.get("is_open") else Event.ENTER)
         super()._load(parts)
@@ -227,7 +227,8 @@ class EpochLoop(Loop):
         A validation that the member has yet to make counts only if the newcomer needs it for the shared objects or the best
         model."""
         self._shared.lengthen(self._received.parts.get("length") or 0)
-        run = Position(count, count, epoch=self._shared.epoch_of(count, self._method.status.epoch))
+        of_passes = (math.ceil if count >= self.length else math.floor)(self._method.status.epoch)
+        run = Position(count, count, epoch=of_passes if self._shared.has_passes else self._shared.epoch_at(count))
         if (sent := self._received.parts.get("run's epochs")) is None:
             return run, None
         validates = self._stepping.validates_at_join if self._stepping else bool(self._registered.shared)
@@ -244,7 +245,7 @@ class EpochLoop(Loop):
             if sent["has_other_rate"] and not self._schedules.has_other_rate():
                 self._pacer.expect_other_rate()
             source = self._take_schedule()
-        shared.learn_epochs(self._received.parts.get("run's epochs", {}))
+        shared.bounds.learn(self._received.parts.get("run's epochs", {}))
         shared.move_to(count, self._method.status.epoch)
         shared.seed = self._method.status.seed
         shared.before_first_batch = self._data.set_random
@@ -307,6 +308,8 @@ class EpochLoop(Loop):
         left, the current body ends first, and the peer moves afterwards."""
         shared = self._shared
         own = self._describe(self._scheduled_at)
+        if shared.stream:
+            shared.stream.may_be_early = True
         # A peer that is alone receives nothing. It keeps the state that it has loaded from its checkpoint.
         if "run's epochs" in (record := self._introduction()[0]).parts:
             self._received = record

@@ -39,8 +39,7 @@ from .._trainer._record import StopCause
 from .._trainer._trainer import Trainer, TrainerStatus, call_with_additions
 from ._accumulation import Accumulation, obstacle_in
 from ._average_watch import AverageWatch
-from ._data_order import length_of
-from ._data_order import is_stream
+from ._data_order import is_stream, length_of
 from ._data_place import DataPlace
 from ._device_losses import DeviceLosses
 from ._epoch_loop import EpochLoop

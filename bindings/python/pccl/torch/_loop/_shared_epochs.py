@@ -22,7 +22,7 @@ from .._trainer._readers import Readers
 from .._trainer._status import TrainerStatus
 from ._accumulation import Accumulation
 from ._data_check import difference
-from ._data_order import is_stream, length_of
+from ._data_order import base_loader, is_stream, length_of
 from ._epoch_bounds import EpochBounds, PassBounds
 from ._epoch_order import EpochOrder
 from ._options import ENDLESS, UNKNOWN_LENGTH, Options
@@ -54,10 +54,11 @@ class SharedEpochs:
             self.stream = Stream(given, calls, readers, options.vary_data, None if batches == ENDLESS else batches)
             if options.most_passes and not self.stream.ends_epochs and options.epochs >= UNKNOWN_LENGTH / ENDLESS:
                 raise of_sharing(ValueError("invalid argument: this stream has no common end of a pass. Give the run max_steps"))
+            # Each worker has a short batch, which the loader's length does not count. A framework stops at that length.
+            self.stream.runs_on = not options.epoch_batches and given is base_loader(given) and given.num_workers > 1
             given = range(batches)
         self.has_passes = bool(self.stream and self.stream.ends_epochs)
         """Whether each epoch is a pass over a stream, so that nobody knows its length before it has ended."""
-        self._most_passes = options.most_passes if self.has_passes and options.most_passes else math.inf
         self._wrapper = WrappedLoader(given)
         self._has_max_steps = options.max_steps is not None
         self._counts_steps = not options.has_loader and not options.stated_batches
@@ -70,7 +71,7 @@ class SharedEpochs:
         place = (0, 1) if isinstance(given, range) else readers.place()
         order = EpochOrder(loader, *place, readers.gather, options.epoch_batches)
         self._order = order
-        self._bounds = PassBounds() if self.has_passes else EpochBounds(order.places)
+        self.bounds = PassBounds(options.most_passes) if self.has_passes else EpochBounds(order.places)
         self._prefetcher = Prefetcher(loader)
         self.length = max(1, round(options.epochs * order.places))
         """The length of the run: the number of samples in all its epochs together."""
@@ -99,8 +100,6 @@ class SharedEpochs:
         self._ranges: tuple[list[tuple[int, int]], ...] = [], []
         """The (start, count) ranges in the run's sample order from which `_taken` and `_upcoming` were computed."""
         self._has_loaded = False
-        self._reported_step = 0
-        """The value of `per_step` that the C++ trainer has for the ends of passes."""
         self.before_first_batch: Callable[[], None] = lambda: None
         self.per_step = 1
         """The number of batches per optimizer step on a single machine, as the program has declared it or as it was observed."""
@@ -147,44 +146,30 @@ class SharedEpochs:
 
     def epoch_at(self, position: int) -> int:
         if position < self.length:
-            return self._bounds.epoch_at(position)
+            return self.bounds.epoch_at(position)
         if not self.has_passes:
             return math.ceil(self._epochs)
-        last = self._bounds.epoch_at(position)
-        return last + (self.begin_of(last) < self.length)
-
-    def epoch_of(self, position: int, epoch: float) -> int:
-        """Returns the epoch of a position to which this peer has not moved yet. `epoch` is as in `move_to`."""
-        if not self.has_passes:
-            return self.epoch_at(position)
-        return math.ceil(epoch) if position >= self.length else int(epoch)
-
-    def begin_of(self, epoch: int) -> int:
-        return self._bounds.begin_of(epoch)
+        last = self.bounds.epoch_at(position)
+        return last + (self.bounds.begin_of(last) < self.length)
 
     def first_step_of(self, epoch: int) -> int:
         """Returns the number of steps before that epoch."""
-        return -(-self.begin_of(epoch) // self.per_step) if self.has_passes else epoch * self.epoch_steps
+        return -(-self.bounds.begin_of(epoch) // self.per_step) if self.has_passes else epoch * self.epoch_steps
 
     def move_to(self, position: int, epoch: float) -> None:
         """Takes the run's position, and the field `epoch` of the status that has it."""
         self.position = position
-        self._bounds.note(position, epoch)
-
-    def learn_epochs(self, other: dict[str, Any]) -> None:
-        """Takes the beginnings of epochs from `other`, a result of `describe`."""
-        for number, begin in other.get("begins", []):
-            self._bounds.note(begin, number)
+        self.bounds.note(position, epoch)
 
     @property
     def has_all_passes(self) -> bool:
         """Returns whether the run has made all its passes. Its length is only a limit then, which it need not have reached."""
-        return self._bounds.epoch_at(self.position) >= self._most_passes
+        return self.bounds.epoch_at(self.position) >= self.bounds.most_epochs
 
     @property
     def has_whole_epoch(self) -> bool:
         """Returns whether the run has trained on all of the program's epoch, which the run's end can otherwise cut short."""
-        return self.position >= self.begin_of(self.epoch + 1)
+        return self.position >= self.bounds.begin_of(self.epoch + 1)
 
     @property
     def has_epoch_ended(self) -> bool:
@@ -205,11 +190,15 @@ class SharedEpochs:
 
         It then has neither batches of the program's epoch nor the model from that epoch's end."""
         position = min(self.position, self.length)
-        return self.has_gone_back or position > self.begin_of(self.epoch + 1) or self._bounds.epoch_at(position) > self.epoch + 1
+        return (
+            self.has_gone_back
+            or position > self.bounds.begin_of(self.epoch + 1)
+            or self.bounds.epoch_at(position) > self.epoch + 1
+        )
 
     @property
     def is_between_epochs(self) -> bool:
-        return self.position > 0 and self.position == self.begin_of(self._bounds.epoch_at(self.position))
+        return self.position > 0 and self.position == self.bounds.begin_of(self.bounds.epoch_at(self.position))
 
     def epochs_in(self, places: int) -> float:
         return places / self._order.places
@@ -221,15 +210,15 @@ class SharedEpochs:
     @property
     def is_over(self) -> bool:
         if self.has_passes:
-            return self.epoch >= self._most_passes or self.position >= self.length and self.epoch >= self.run_epoch
-        return self.epoch >= self._epochs or self.begin_of(self.epoch) >= self.length
+            return self.epoch >= self.bounds.most_epochs or self.position >= self.length and self.epoch >= self.run_epoch
+        return self.epoch >= self._epochs or self.bounds.begin_of(self.epoch) >= self.length
 
     @property
     def is_last_epoch(self) -> bool:
         """A pass of unknown length can be the last one, unless the program counts the passes."""
-        if self.has_passes and self._most_passes != math.inf:
-            return self.epoch + 1 >= self._most_passes
-        return self.begin_of(self.epoch + 1) >= self.length
+        if self.has_passes and self.bounds.most_epochs != math.inf:
+            return self.epoch + 1 >= self.bounds.most_epochs
+        return self.bounds.begin_of(self.epoch + 1) >= self.length
 
     @property
     def has_open_step(self) -> bool:
@@ -255,7 +244,7 @@ class SharedEpochs:
         end = min(self.first_step_of(self.epoch + 1), self.total_steps)
         if self.has_epoch_ended:
             return min(end, -(-self.position // self.per_step)) if self.has_passes else end
-        within = max(0, self.position - self.begin_of(self.epoch)) // (self._order.per_batch * self.per_step)
+        within = max(0, self.position - self.bounds.begin_of(self.epoch)) // (self._order.per_batch * self.per_step)
         step = min(first + within, end - 1)
         return max((step - step % every for every in self.stops if step - step % every > before), default=step)
 
@@ -328,8 +317,12 @@ class SharedEpochs:
 
     def describe(self) -> dict[str, Any]:
         """Returns this program's progress and the size of its epochs and steps, for newcomers and checkpoints."""
-        sizes: dict[str, Any] = {"batches": self._order.batches, "per_step": self.per_step, "has_short_step": self._has_short_step}
-        sizes |= {"begins": self._bounds.known(self.epoch)} if self.has_passes else {}
+        sizes: dict[str, Any] = {
+            "batches": self._order.batches,
+            "per_step": self.per_step,
+            "has_short_step": self._has_short_step,
+        }
+        sizes |= {"begins": self.bounds.known(self.epoch)} if self.has_passes else {}
         return sizes | {"epoch": self.epoch, "epoch_steps": self.epoch_steps, "position": self.position}
 
     def assume(self, other: dict[str, Any]) -> None:
@@ -390,20 +383,18 @@ class SharedEpochs:
         """Returns the stream, at the program's epoch, unless that has ended."""
         if self.stream is None or self.has_epoch_ended:
             return None
-        if self.has_passes and self._reported_step != self.per_step:
-            self._reported_step = self.per_step
-            self._calls.report(StepReport(pass_step_batches=self.per_step))
-        self.stream.follow(self.epoch, self.begin_of(self.epoch), self.seed)
+        self.stream.state_step(self.per_step)
+        self.stream.follow(self.epoch, self.bounds.begin_of(self.epoch), self.seed)
         return self.stream
 
     def end_batches(self) -> None:
         """Call it when the program has no further batch in its epoch."""
-        end = self.begin_of(self.epoch + 1)
+        end = self.bounds.begin_of(self.epoch + 1)
         if self.stream and self.has_passes and self.position == end and not self.has_gone_back:
-            self.stream.check_end(self.begin_of(self.epoch), end)
+            self.stream.check_end(self.bounds.begin_of(self.epoch), end)
 
     def _place_of(self, index: int) -> int:
-        return index if self.has_passes else self.begin_of(self.epoch) + index
+        return index if self.has_passes else self.bounds.begin_of(self.epoch) + index
 
     def take(self) -> bool:
         """Asks the C++ trainer for samples if none are left, without waiting. Returns whether the program has a next batch."""
@@ -500,9 +491,7 @@ class SharedEpochs:
             remedy = "Give the loader and its sampler the same length"
             raise wrong_count("samples in an epoch", order.batches * order.per_batch, order.places, remedy)
         self._order.forget()
-        if self.stream:
-            self.stream.begin_again()
-        else:
+        if not self.stream:
             taken, self._upcoming = (self._order.indices(self.seed, one) for one in self._ranges)
             self._taken = collections.deque(taken or self._taken)
         self._has_loaded = True

@@ -185,7 +185,9 @@ class Feed(Follower):
         return self._peer.done
 
     def _batches_before(self, epoch: int) -> int:
-        return self._shared.begin_of(epoch) if self._shared.has_passes else epoch and epoch * self._trainer.num_training_batches
+        if self._shared.has_passes:
+            return self._shared.bounds.begin_of(epoch)
+        return int(epoch and epoch * self._trainer.num_training_batches)
 
     def has_stepped(self) -> bool:
         """Returns whether the last batch has ended a step.

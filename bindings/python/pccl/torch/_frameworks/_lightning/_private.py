@@ -164,7 +164,7 @@ def skip_batches(trainer: Any, batches: int, ends_pass: bool = False) -> None:
 
 
 def skip_epochs(trainer: Any, epoch: int, batches: int) -> None:
-    """Moves Lightning's counters forward by whole epochs with `batches` in the middle of an epoch, which continues as number `epoch`."""
+    """Moves Lightning's counters over whole epochs with `batches`, within an epoch that continues as number `epoch`."""
     loop = trainer.fit_loop
     for tracker in (loop.epoch_progress.total, loop.epoch_progress.current):
         vars(tracker).update(ready=epoch + 1, started=epoch + 1, processed=epoch, completed=epoch)

@@ -14,6 +14,7 @@ import sys
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
+from ..._base._launcher import refusal
 from ._loans import names_in
 
 _KNOWN_RELEASE = "5"
@@ -112,7 +113,9 @@ class _Tree:
 
 def _seeded(step: Any, seed: list[int], is_reordered: bool = False) -> Any:
     """Returns copies of the steps, with `seed` in place of each missing one. A shuffle also reorders the shards below it."""
-    if not any(_kind(one) in _MIXTURES for one in _steps(step)):
+    # Without a shuffle above it, a concatenation keeps the order of its children, and each child its own buffer.
+    joins = _MIXTURES if is_reordered or _is_seedless(step) else _MIXTURES | {_CONCATENATION}
+    if not any(_kind(one) in joins for one in _steps(step)):
         if not (is_reordered or any(map(_is_seedless, _steps(step)))) or (order := (tree := _Tree(step)).by_name()) is None:
             return step
         return tree.select(random.Random(str(seed)).sample(order, len(order)), _generator(seed))
@@ -155,7 +158,9 @@ class HuggingFaceSource:
         concatenated = [child for step in steps if _kind(step) == _CONCATENATION for child in _children(step)]
         # A repeated child of a concatenation has more weight than the others, and a shuffled one mixes only its own shards.
         has_plain_children = not any(_kind(one) == _REPETITION for child in concatenated for one in _steps(child))
-        if any(_kind(one) == _BUFFER and one.num_shards > 1 for child in concatenated for one in _steps(child)):
+        has_buffers_apart = any(_kind(one) == _BUFFER and one.num_shards > 1 for child in concatenated for one in _steps(child))
+        # A step that drops its last batch would drop one in each part.
+        if has_buffers_apart or any(getattr(step, "drop_last_batch", False) for step in steps):
             self.mixed_shards = dataset._ex_iterable.num_shards
         division = dataset._distributed
         is_divisible = (
@@ -169,7 +174,7 @@ class HuggingFaceSource:
         self.names = [list(names_in(item)) for item in self._tree.items] if self._tree else []
 
     def by_name(self) -> list[int] | None:
-        return self._tree and self._tree.by_name()
+        return self._tree.by_name() if self._tree else None
 
     def part(self, shards: Sequence[int], seed: Sequence[int]) -> Iterable[Any]:
         assert self._tree is not None
@@ -191,6 +196,9 @@ def source_of(dataset: Any, processes: int) -> HuggingFaceSource | None:
     package = sys.modules.get("datasets")
     if type(dataset) is not getattr(package, "IterableDataset", None):
         return None
+    if getattr(dataset, "_starting_state_dict", None):
+        cause = "the data set has loaded a state, which cannot tell the machines of a run where to continue"
+        raise refusal(ValueError(f"invalid argument: {cause}. Leave load_state_dict out: PCCL's checkpoints have that position"))
     if package is None or package.__version__.partition(".")[0] != _KNOWN_RELEASE:
         return None
     try:

@@ -29,7 +29,7 @@ def can_reuse_memory(loader: Any) -> bool:
 
 
 def detached(batch: Any) -> Any:
-    """Returns the batch with copies of its tensors and arrays. PCCL reads ahead of the program, which its loop alone need not do."""
+    """Returns the batch with copies of its tensors and arrays. PCCL reads ahead, which the loop alone need not do."""
     if type(batch) is dict:
         return {name: detached(value) for name, value in batch.items()}
     if type(batch) in (list, tuple):

@@ -36,7 +36,7 @@ class Part(NamedTuple):
 
 
 def count_parts(source: Source, batch: int, readers: int) -> int:
-    """Returns the number of parts, or 0 if there would be too few. `batch` samples of `readers` workers make a batch of a machine.
+    """Returns the number of parts, or 0 if they are too few. A machine has `readers` workers, and `batch` samples at a time.
 
     A part has the shards that one worker mixes. If that leaves too few, the machine's workers together mix that many."""
     shards = len(source.names)
@@ -81,7 +81,7 @@ class Parts:
     """The parts of one pass of the loader, by the places at which the run lends them."""
 
     def __init__(self, shards: Shards, count: int, seed: int, epoch: int, is_reordered: bool) -> None:
-        """With `is_reordered`, the program's data set has another order of its shards in each epoch although it has no shuffle."""
+        """With `is_reordered`, the framework's `set_epoch` gives the shards another order although there is no shuffle."""
         self._shards = shards
         self._count = count
         self._seed = seed
@@ -89,7 +89,7 @@ class Parts:
         self._is_shuffled = shards.source.is_shuffled or is_reordered
         self._orders: dict[int, list[int]] = {}
         self.places = min(count * (shards.source.repeats or _MOST_PLACES), _MOST_PLACES)
-        self.key = shards.key
+        self.key = shards.key + (self._is_shuffled != shards.source.is_shuffled)
 
     def _order_of(self, number: int) -> list[int]:
         order = self._shards.order

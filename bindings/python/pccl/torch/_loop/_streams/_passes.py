@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
+import copy
 import itertools
+import random
 import zlib
 from collections.abc import Iterator, Sequence
 from typing import Any
 
 import torch
 
+from ...._tensors import _type_of
 from .._data_check import stand_in
 from .._data_order import base_loader
 from .._epoch_order import with_own_random
@@ -16,10 +20,20 @@ from ._loader_copy import can_reuse_memory, copy_of, detached
 from ._source import Source
 
 
-def begin_epoch(loader: Any, epoch: int) -> None:
-    """Calls `set_epoch` where a loader of Accelerate would. With any other loader, only the program does that."""
-    if hasattr(loader, "base_dataloader") and hasattr(loader, "set_epoch"):
-        loader.set_epoch(epoch)
+def sets_epochs(loader: Any) -> bool:
+    """A loader of Accelerate calls `set_epoch` before each pass. With any other loader, only the program does that."""
+    return hasattr(loader, "base_dataloader") and hasattr(loader, "set_epoch")
+
+
+def _spare(dataset: Any) -> Any:
+    """Returns a result of `stand_in` that also has its own random generators."""
+    generators = random.Random, torch.Generator, _type_of("numpy.random", "Generator"), _type_of("numpy.random", "RandomState")
+    if (made := stand_in(dataset)) is not dataset:
+        drawing = {
+            name: one for name, one in vars(made).items() if isinstance(one, generators) and type(one) is not random.SystemRandom
+        }
+        vars(made).update(copy.deepcopy(drawing))
+    return made
 
 
 class Passes:
@@ -33,8 +47,11 @@ class Passes:
         self._variants = variants
         self._copy: Any = None
         base = base_loader(loader)
-        has_own_epochs = hasattr(base.dataset, "set_epoch") and given is base
-        self.has_memory = (source is None or bool(base.persistent_workers)) and not has_own_epochs
+        self._own = base.dataset
+        """The program's data set, or the copy that has taken its place for a second reading."""
+        self._before: dict[int, Any] = {}
+        has_epochs = hasattr(base.dataset, "set_epoch")
+        self.has_memory = (source is None or bool(base.persistent_workers)) and not has_epochs
         """Whether a pass can depend on the earlier ones, through a counter or a random generator of the program."""
 
     def _copy_with(self, dataset: Any, seed: int) -> Any:
@@ -47,7 +64,17 @@ class Passes:
 
     def _dataset(self, seed: int, number: int) -> Any:
         is_seeded = self._source and self._source.is_seedless and self._variants is not None
-        return self._source.seeded(seed, number) if self._source and is_seeded else base_loader(self._loader).dataset
+        return self._source.seeded(seed, number) if self._source and is_seeded else self._own
+
+    def _remember(self, number: int) -> None:
+        """Copies the data set before a pass, so that a second reading of that pass begins in the same state."""
+        if not self.has_memory or self._variants is None or base_loader(self._loader).num_workers:
+            return
+        with contextlib.suppress(ValueError):
+            if number in self._before:
+                self._own = _spare(self._before[number])
+            else:
+                self._before = {number: _spare(self._own)}
 
     def _batches(self, loader: Any, seed: int) -> Iterator[Any]:
         batches = iter(loader) if self._variants is None else with_own_random(loader, seed, self._variants)
@@ -58,7 +85,9 @@ class Passes:
 
     def begin(self, number: int, seed: int | None) -> Iterator[Any]:
         """`seed` is the run's. None gives the pass that a checkpoint of 2.8.0 counts, whose seed and epoch are its number."""
-        begin_epoch(self._given, number)
+        if sets_epochs(self._given):
+            self._given.set_epoch(number)
+        self._remember(number)
         dataset = self._dataset(seed or 0, number)
         if seed is None and hasattr(dataset, "set_epoch"):
             dataset.set_epoch(number)
@@ -71,7 +100,7 @@ class Passes:
         """Yields a first batch that depends on no seed. Returns None if reading it would take samples from the program."""
         dataset = self._dataset(0, 0)
         try:
-            dataset = dataset if self._source or base_loader(self._loader).num_workers else stand_in(dataset)
+            dataset = dataset if self._source or base_loader(self._loader).num_workers else _spare(dataset)
         except ValueError:
             return None
         return itertools.islice(self._batches(self._copy_with(dataset, 0), 0), 1)

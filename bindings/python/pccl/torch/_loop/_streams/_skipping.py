@@ -29,7 +29,7 @@ class Extent(NamedTuple):
     positions: int = 0
     has_ended: bool = False
     probed: int = 0
-    """The highest power of two up to `positions`."""
+    """The highest power of two among the numbers of positions that the present reading has passed."""
     digest: int = 0
     """A hash of the batches that end each such power. It leaves floating-point values out, which processors round differently."""
 
@@ -67,11 +67,11 @@ class Skipping:
             self._own = self._own._replace(positions=self._read, has_ended=True)
             return []
         self._read += 1
-        if self._read > self._own.positions:
-            self._own = self._own._replace(positions=self._read)
-            if self._read.bit_count() == 1:
-                fields = [one if isinstance(one, str) else one[0] for one in summary_of(batches[0], is_batch=True).values()]
-                self._own = self._own._replace(probed=self._read, digest=zlib.crc32(ascii(fields).encode(), self._own.digest))
+        self._own = self._own._replace(positions=max(self._read, self._own.positions))
+        if self._read.bit_count() == 1:
+            fields = [one if isinstance(one, str) else one[0] for one in summary_of(batches[0], is_batch=True).values()]
+            digest = zlib.crc32(ascii(fields).encode(), self._own.digest if self._read > 1 else 0)
+            self._own = self._own._replace(probed=self._read, digest=digest)
         self._most_kept = self._most_kept or min(_MOST_KEPT, _MOST_KEPT_BYTES // max(1, _bytes_in(batches)))
         return batches
 

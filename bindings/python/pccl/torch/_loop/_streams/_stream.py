@@ -24,7 +24,7 @@ from .._samples import Samples, differing_field, summary_of
 from . import _datasets, _webdataset
 from ._lent_parts import LentParts
 from ._parts import LIST_FIELD, Parts, Shards, StoredShards, count_parts
-from ._passes import Passes, begin_epoch
+from ._passes import Passes, sets_epochs
 from ._skipping import Skipping
 
 _MEASURED_BATCHES = 64
@@ -54,7 +54,8 @@ class Stream:
     def __init__(self, loader: Any, calls: LoopCalls, readers: Readers, is_common: bool, batches: int | None) -> None:
         """`is_common` says that all machines have the same stream. `batches` is the length of an epoch, if that is known."""
         self._given = loader
-        self._base = base = base_loader(loader)
+        base = base_loader(loader)
+        self._base = base
         self._calls = calls
         self._readers = readers
         self._batches = batches
@@ -62,7 +63,8 @@ class Stream:
         splits_batches = ranks > 1 and getattr(loader, "split_batches", False)
         is_dispatched = isinstance(loader, _type_of("accelerate.data_loader", "DataLoaderDispatcher"))
         self._is_shared = is_dispatched and not splits_batches
-        self._source = source = _datasets.source_of(base.dataset, ranks) or _webdataset.source_of(base.dataset)
+        source = _datasets.source_of(base.dataset, ranks) or _webdataset.source_of(base.dataset)
+        self._source = source
         self.is_common = is_common and not (source and source.is_drawn and source.repeats is None)
         self.ends_epochs = self.is_common and batches is None
         """Whether the run ends an epoch where a pass ends."""
@@ -76,19 +78,25 @@ class Stream:
         self._shards = shards if all(readers.gather(shards is not None)) else None
         self._of_shards: Samples = {}
         self._of_first_batch: Samples = {}
-        self.layout = Layout(self._count_parts(is_dispatched) if batches is None else 0)
+        # Without a batch size, the data set makes the batches, and would make a short one at the end of each part.
+        self.layout = Layout(self._count_parts(is_dispatched) if batches is None and base.batch_size else 0)
         order = zlib.crc32(ascii(source.names).encode()) if source and source.is_shuffled else 0
         self.own_seed: int = readers.gather((torch.initial_seed() + order) % 2**62)[0]
+        self.runs_on = False
+        """Whether each epoch continues where the last one has stopped, because a pass can be longer than its stated length."""
+        self.may_be_early = True
+        """Whether PCCL can have begun to read the pass before the program's loop has called `set_epoch`."""
+        self._own_epoch: Any = None
         self.own_place = 0
         """The position of the next batch in a stream that is this machine's own. Checkpoints store it."""
         self._pass: tuple[int, int, int] | None = None
         """The epoch that is being read, its first place, and the run's seed."""
         self._reader: LentParts | Skipping | None = None
-        self._has_loaded = False
         self._returned: int | None = None
         """The last place beyond the end of the pass that has gone back to the run."""
         self._error: Exception | None = None
         self._has_told = False
+        self._step_batches = 0
         self.describe()
 
     def _count_parts(self, is_dispatched: bool) -> int:
@@ -172,9 +180,15 @@ class Stream:
 
     # ---- Passes
 
+    def state_step(self, batches: int) -> None:
+        """Tells the run how many batches make a step, because the short last step of a pass counts as a whole one."""
+        if self.ends_epochs and batches != self._step_batches:
+            self._step_batches = batches
+            self._calls.report(StepReport(pass_step_batches=batches))
+
     def follow(self, epoch: int, begin: int, seed: int) -> None:
         """Makes the following calls refer to this epoch, whose first place is `begin`."""
-        continues = not self.is_common or (self.layout.stored == "shards" and self._batches)
+        continues = not self.is_common or self.runs_on or (self.layout.stored == "shards" and self._batches)
         if continues and self._pass and self._pass[2] == seed or self._pass == (epoch, begin, seed):
             return
         before = self._pass
@@ -185,8 +199,7 @@ class Stream:
             assert self._source is not None
             self._lend(StoredShards(self._source, seed, self._base.num_workers > 0))
         elif layout.parts and self._shards and not (layout.start and epoch == 0):
-            begin_epoch(self._given, epoch)
-            self._lend(Parts(self._shards, layout.parts, seed, epoch, is_reordered=bool(getattr(self._base.dataset, "epoch", 0))))
+            self._lend(Parts(self._shards, layout.parts, seed, epoch, is_reordered=epoch > 0 and sets_epochs(self._given)))
         else:
             if self.is_common and self._passes.has_memory:
                 self._complete_passes(before)
@@ -201,6 +214,7 @@ class Stream:
     def _skip(self, epoch: int, seed: int) -> None:
         if isinstance(self._reader, LentParts):
             self._reader.close()
+        self._own_epoch = getattr(self._base.dataset, "epoch", None)
         self._reader = Skipping(lambda: self._read(epoch, seed), self._readers, self._is_shared, self._base.drop_last)
 
     def _read(self, epoch: int, seed: int) -> Iterator[Any]:
@@ -237,11 +251,13 @@ class Stream:
             _tell(
                 "this stream is divided by position, so each machine also reads the batches of the others. That costs "
                 f"{1e3 * reader.skipped_s / reader.skipped:.2g} ms for each batch. A stream of datasets or webdataset with "
-                "many shards avoids it (docs/training/streams.md)"
+                "enough shards avoids it, unless it uses take, skip, with_indices or a mixture"
             )
         extent = reader.extent
+        if extent.has_ended and not extent.positions:
+            raise ValueError(f"invalid argument: loader has no batches in epoch {self._pass[0]}. Let its data set begin again")
         # The program can call `set_epoch` until its first batch.
-        is_compared = self._is_compared and self._has_loaded
+        is_compared = self._is_compared and not self.may_be_early
         probe = ((begin + extent.probed) % 2**29 + 1 << _PROBE_BITS | extent.digest) * is_compared
         has_ended = extent.has_ended and self.ends_epochs
         self._calls.report(StepReport(pass_extent=begin + extent.positions, has_pass_ended=has_ended, pass_probe=probe))
@@ -283,7 +299,7 @@ class Stream:
 
     def check_end(self, begin: int, end: int) -> None:
         """Raises if the run has ended the pass with these places, although this machine's stream has more batches."""
-        if not (self._pass and self._is_compared and self._has_loaded and isinstance(self._reader, Skipping)):
+        if not (self._pass and self._is_compared and not self.may_be_early and isinstance(self._reader, Skipping)):
             return
         if self._pass[1] == begin and self._reader.has(batches := end - begin):
             cause = f"a member's stream has ended after {batches} batches, and this machine's has more"
@@ -293,21 +309,21 @@ class Stream:
         assert isinstance(self._reader, LentParts)
         self._reader.wait(returns_samples)
 
-    def begin_again(self) -> None:
-        """Call it before the first batch. A loop of the program can have called `set_epoch` since PCCL began to read."""
-        if self._pass and self._given is self._base and hasattr(self._base.dataset, "set_epoch"):
-            if getattr(self._base.dataset, "epoch", None) != 0:
-                present = self._pass
-                self._pass = None
-                self.follow(*present)
-                self.is_ready()
+    def _begin_again(self) -> None:
+        """Reads the pass again if the program's loop can have called `set_epoch` since PCCL began to read it."""
+        self.may_be_early = False
+        dataset = self._base.dataset
+        if self._pass and isinstance(self._reader, Skipping) and hasattr(dataset, "set_epoch") and self._given is self._base:
+            if any(self._readers.gather(self._own_epoch is None or self._own_epoch != dataset.epoch)):
+                self._skip(self._pass[0], self._pass[2])
 
     def load(self, place: int) -> Any:
         if error := self._error:
             self._error = None
             raise error
         assert self._reader is not None and self._pass is not None
-        self._has_loaded = True
+        if self.may_be_early:
+            self._begin_again()
         if isinstance(self._reader, LentParts):
             return self._reader.load() if self._reader.is_ready() else self.spare()
         position = place - self._pass[1] if self.is_common else self.own_place
