@@ -237,7 +237,7 @@ TEST(Overlap, FailedDeviceFailsAStep) {
 }
 
 TEST(SimulatedClock, CountsTheBusOnlyForAStreamThatWaitsForIt) {
-    constexpr std::size_t kBytes = 2'500'000;
+    constexpr std::size_t kBytes = 5'500'000;
     void *const stream = pccl_sim_stream_create();
     void *const on_device = pccl_sim_allocate(0, kBytes);
     void *const pinned = pccl_sim_allocate(-1, kBytes);

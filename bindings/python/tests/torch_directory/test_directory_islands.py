@@ -177,7 +177,7 @@ def discard_second_copy(master, directory, rank):
         copy_to(snapshot, *arguments)
         copies.append(snapshot)
         if len(copies) == 2 and dist.get_rank() == rank:
-            snapshot.complete = changed
+            snapshot.copies.append(changed)
 
     def after_step(program):
         program.await_save()
