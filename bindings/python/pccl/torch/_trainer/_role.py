@@ -588,7 +588,8 @@ class Role:
             self._recut.snapshot(room, wants)
             return None
         with Hooks() as hooks:
-            return self._library.snapshot(hooks.of(for_library(room)), may_leave=True)
+            copy: _pccl.OuterCopy | None = self._library.snapshot(hooks.of(for_library(room)), may_leave=True)
+        return copy
 
     def set_departure_room(self, room: Allocator) -> None:
         """Sets the allocator for the snapshot that is taken before the peer leaves and discards its steps that are not
