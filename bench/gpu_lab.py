@@ -9,6 +9,7 @@ import contextlib
 import json
 import multiprocessing
 import os
+import pathlib
 import queue
 import subprocess
 import tempfile
@@ -19,8 +20,10 @@ from typing import Any, NamedTuple
 import hosts
 import torch
 import transformers
+from processes import Master
 
 DEVICE = os.environ.get("BENCH_DEVICE", "cuda")
+PROGRAM = os.environ.get("PCCL_MASTER_BIN", pathlib.Path(__file__).resolve().parents[1] / "build")
 FORKS = multiprocessing.get_context("fork")
 """A forked rank need not import PyTorch again. The parent must not use CUDA."""
 Figures = dict[str, Any]
@@ -86,16 +89,12 @@ def limit_uplinks(count: int, rate: str) -> None:
 
 @contextlib.contextmanager
 def master() -> Iterator[str]:
-    """Runs the pccl-master of PATH on the switch, and yields its join string."""
-    command = [*hosts.on(hosts.SWITCH), "pccl-master", "--listen", f"{hosts.SUBNET}.{hosts.SWITCH + 1}:48148"]
+    """Runs a master on the switch, and yields its join string."""
+    listen = "--listen", f"{hosts.SUBNET}.{hosts.SWITCH + 1}:48148"
     with tempfile.TemporaryDirectory() as state:
-        environment = os.environ | {"XDG_STATE_HOME": state, "PCCL_LOG_LEVEL": "error"}
-        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environment) as process:
-            try:
-                assert process.stdout and process.stdout.readline()
-                yield process.stdout.readline().strip().partition("=")[2].strip("'")
-            finally:
-                process.kill()
+        environment = os.environ | {"XDG_STATE_HOME": state, "PCCL_PRINT_JOIN_STRING": "1"}
+        with Master(PROGRAM, *listen, lab=hosts.Lab(), host=hosts.SWITCH, env=environment) as started:
+            yield started.join
 
 
 def figures_of_first(ranks: int, work: Callable[[int], Figures], limit_s: float) -> Figures:

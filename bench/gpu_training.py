@@ -41,7 +41,7 @@ class Moment:
         if self.event:
             self.event.record()
 
-    def until(self, later: Moment) -> float:
+    def seconds_to(self, later: Moment) -> float:
         return self.event.elapsed_time(later.event) / 1e3 if self.event and later.event else later.queued_at - self.queued_at
 
 
@@ -125,7 +125,7 @@ class Trial:
                 train()
                 moments.append(Moment())
             gpu_lab.synchronize()
-            self.step_s.value = moments[2].until(moments[-1]) / 6
+            self.step_s.value = moments[2].seconds_to(moments[-1]) / 6
             model.load_state_dict(first)
             del first
         self.are_ready.wait()
@@ -143,15 +143,15 @@ class Trial:
         return {"join_s": join_s, "host_gb": resident_gb("VmHWM") - held_gb} | self.figures_of(steps)
 
     def figures_of(self, steps: list[tuple[Moment, Moment]]) -> gpu_lab.Figures:
-        pauses = [before.until(after) for before, after in steps]
+        pauses = [before.seconds_to(after) for before, after in steps]
         half = len(steps) // 2
-        whole_s = steps[0][0].until(steps[-1][1])
+        whole_s = steps[0][0].seconds_to(steps[-1][1])
         return {
             "step_s": self.step_s.value,
             "steps": len(steps),
             "speed_over_alone": (len(steps) - 1) * self.step_s.value / whole_s,
             "lost": sum(pauses) / whole_s,
-            "lost_in_second_half": sum(pauses[half:]) / steps[half][0].until(steps[-1][1]),
+            "lost_in_second_half": sum(pauses[half:]) / steps[half][0].seconds_to(steps[-1][1]),
             "median_thread_ms": 1e3 * statistics.median(after.queued_at - before.queued_at for before, after in steps),
             "long_pauses_s": {step: round(pause, 3) for step, pause in enumerate(pauses, 1) if pause > LONG_PAUSE_S},
         }
