@@ -10,9 +10,10 @@ import pytest
 import torch
 from streams import Plain, Shuffled, load_datasets, row, sharded
 from torch.utils.data import DataLoader, IterableDataset, get_worker_info
+from world import torch_processes
 
 ROWS, BATCH = 640, 8
-WORKERS = {"num_workers": 2, "multiprocessing_context": "fork"}
+WORKERS = {"num_workers": 2}
 
 
 @dataclasses.dataclass
@@ -29,7 +30,11 @@ class Pipeline:
 
     def loader(self, folder):
         made = self.make(folder)
-        return made if isinstance(made, DataLoader) else DataLoader(made, **{"batch_size": BATCH} | self.loading)
+        settings = {"batch_size": BATCH} | self.loading
+        if "num_workers" in settings:  # A fork of this process, with its threads, can hang.
+            load_datasets()
+            settings["multiprocessing_context"] = torch_processes("datasets", "pipelines")
+        return made if isinstance(made, DataLoader) else DataLoader(made, **settings)
 
 
 def even(shards):

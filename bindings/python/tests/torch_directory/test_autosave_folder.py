@@ -56,15 +56,15 @@ def test_newest_whole_checkpoint_of_that_run_resumes(tmp_path, monkeypatch):
     with pytest.raises(ZeroDivisionError):
         autosave_folder.add(lambda folder: write(folder) * (1 // 0), 6, False)
     folders = sorted(root.glob("_pccl/*/*"))
-    assert [int(one.name[:12]) for one in folders] == [1, 3, 4, 5]
+    assert [int(one.name[:12]) for one in folders] == [1, 4, 5]
     (folders[-1] / "whole.json").write_text("{")
     (folders[-2] / "state").write_text("val")
-    assert start(root, data="").checkpoint == str(folders[1] / "state") == found_for_command(root).path
+    assert start(root, data="").checkpoint == str(folders[0] / "state") == found_for_command(root).path
     assert start(root, "other").newest is None
     monkeypatch.setattr(sys, "argv", ["another", "command"])
     assert [bool(start(root, data=data).newest) for data in ("data", "other", "")] == [True, False, False]
     assert found_for_command(root) is None
-    (folders[1] / "whole.json").write_text('{"format": 3}')
+    (folders[0] / "whole.json").write_text('{"format": 3}')
     with pytest.raises(ValueError, match="has format 3"):
         start(root)
 
@@ -109,7 +109,7 @@ def test_checkpoint_stays_while_a_newcomer_loads_it(tmp_path):
     assert os.path.exists(newcomer.checkpoint)
     newcomer.has_loaded()
     member.add(write, 9, False)
-    assert [int(one.name[:12]) for one in sorted(tmp_path.glob("_pccl/*/*"))] == [7, 8, 9]
+    assert [int(one.name[:12]) for one in sorted(tmp_path.glob("_pccl/*/*"))] == [8, 9]
 
 
 def test_renamed_checkpoint_resumes_and_stays(tmp_path):
