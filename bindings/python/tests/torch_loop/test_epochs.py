@@ -280,7 +280,7 @@ def test_other_data_is_refused_with_both_lengths(master):
 @pytest.mark.parametrize(
     ("settings", "words"),
     [
-        ({"loader": data.DataLoader(Plain(4))}, "a stream .* Give the run max_steps"),
+        ({"loader": data.DataLoader(Plain(4)), "epochs": 1.5}, "the stream has no length. Pass a whole number, or max_steps"),
         ({"method": DiLoCo}, "DiLoCo cannot share epochs. Use AutoDiLoCo"),
         ({"total_steps": 5}, "both epochs and total_steps"),
         ({"loader": None}, "needs one DataLoader"),
