@@ -90,10 +90,11 @@ Routes direct_routes(const op::OperationSpec &spec, std::size_t members, std::si
     constexpr std::size_t kMinPiece = std::size_t{4} << 10;
     constexpr std::size_t kMaxPiece = std::size_t{64} << 10;
     const std::size_t element = op::size_of(spec.type);
-    const std::size_t piece = long_path ? std::clamp(spec.count * element / kPieces, kMinPiece, kMaxPiece) / element : spec.count;
+    const std::size_t piece =
+        long_path ? std::clamp<std::size_t>(spec.count * element / kPieces, kMinPiece, kMaxPiece) / element : spec.count;
     Routes made;
     for (std::size_t first = 0; first < spec.count; first += piece)
-        made.chunks.push_back({{first, std::min(piece, spec.count - first)}});
+        made.chunks.push_back({{first, std::min<std::size_t>(piece, spec.count - first)}});
     // The sum of one input is a copy. So all members add the same values, even if the result overwrites the input meanwhile.
     Route &route = made.routes.emplace_back();
     route.inputs = {{rank}};
