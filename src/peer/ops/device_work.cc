@@ -25,7 +25,7 @@ Status DeviceWork::begin_rooms(const ReduceRequest &request) {
     // This is the largest chunk of any plan, in each of its forms.
     constexpr std::size_t kChunkBytes = 4 * collective::RingPlan::kMaxChunk;
     constexpr std::size_t kMostBytesOfElement = 16;
-    const std::size_t count = std::max({request.spec.count, request.inputs().count, request.outputs().count});
+    const std::size_t count = std::max<std::size_t>({request.spec.count, request.inputs().count, request.outputs().count});
     const std::size_t all = std::bit_ceil((count + op::kMaxScaleBlock) * kMostBytesOfElement);
     const std::size_t received = std::min(all, request.spec.quantized() ? 3 * kChunkBytes : kChunkBytes);
     const auto memory = allocate(received + std::min(all, kChunkBytes), "the chunks of an operation");
